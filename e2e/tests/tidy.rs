@@ -43,8 +43,7 @@ const ACTING: [&str; 12] = [
 
 /// The only files in the pure crates that may access the file system: the real disk implementation, the `main` files of
 /// programs, and a test that reads the sources.
-const MAY_TOUCH_FILES: [&str; 5] =
-    ["node/log/src/real.rs", "/main.rs", "/bin/", "/build.rs", "e2e/sim/src/promises.rs"];
+const MAY_TOUCH_FILES: [&str; 5] = ["node/log/src/real", "/main.rs", "/bin/", "/build.rs", "e2e/sim/src/promises.rs"];
 
 #[test]
 fn pure_crates_depend_on_no_runtime_client_or_server() {
@@ -90,6 +89,47 @@ fn pure_crates_use_no_clock_randomness_async_code_or_hash_ordering() {
                 }
             }
         }
+    }
+}
+
+#[test]
+fn the_data_directory_is_accessed_only_through_a_volume() {
+    const DIRECT: [&str; 9] = [
+        "fs::",
+        "File::open",
+        "File::create",
+        "OpenOptions",
+        ".exists()",
+        "try_exists",
+        ".is_dir()",
+        ".is_file()",
+        "read_dir",
+    ];
+    // Tests, and the code for certificates, keys, settings, logs, sockets, file modes and the kernel's statistics.
+    const OTHER_FILES: [&str; 11] = [
+        "tests.rs",
+        "/fuzzing.rs",
+        "/tls/",
+        "/auth/jwt.rs",
+        "/config/",
+        "/system/log_file.rs",
+        "/system/memory",
+        "/startup/logging.rs",
+        "/startup/listen.rs",
+        "/startup/permissions.rs",
+        "/monitoring/metrics.rs",
+    ];
+    for file in ["node/src", "node/datadir/src"].iter().flat_map(|dir| rust_files(&root().join(dir))) {
+        let shown = file.strip_prefix(root()).expect("under the root").display().to_string();
+        let text = std::fs::read_to_string(&file).expect("source files are text");
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let code = code.replace("BackupFile::open", "");
+        let direct = DIRECT.iter().find(|word| code.contains(*word));
+        let is_exempt = OTHER_FILES.iter().any(|other| shown.contains(other));
+        assert!(
+            is_exempt || direct.is_none(),
+            "{shown} uses {direct:?}: use `DiskPath`, which the simulator can replace"
+        );
     }
 }
 

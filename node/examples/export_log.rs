@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorate_log::{RealDisk, salvage_log};
+use quorate_log::{DiskDirectory, DiskPath, salvage_log};
 use quorate_member::decode_proposal;
 use quorate_raft::types::{LogPosition, Payload};
 use quorate_state::{Command, Compare, CompareResult, CompareTarget, KeyRange, Put, RestoreCommand, Txn, TxnOp};
@@ -17,7 +17,10 @@ use serde_json::{Value, json};
 
 fn main() -> Result<()> {
     let data_dir = PathBuf::from(std::env::args_os().nth(1).context("usage: export_log DATA-DIR")?);
-    let read = salvage_log(&mut RealDisk::read_only(&data_dir.join("log"))?, LogPosition { term: 0, index: 0 })?;
+    let read = salvage_log(
+        &mut DiskDirectory::read_only(&DiskPath::real(&data_dir.join("log")))?,
+        LogPosition { term: 0, index: 0 },
+    )?;
     ensure!(read.loss.is_none_or(|loss| loss.may_be_torn_write), "the log is truncated or damaged");
     let mut out = std::io::stdout().lock();
     for entry in read.log.entries {

@@ -72,7 +72,7 @@ pub fn setting(data: &[u8]) {
 /// Writes `data` to `path`, replacing the file, and reads it back as checkpoint chunks.
 pub fn run_file(path: &std::path::Path, data: &[u8]) {
     std::fs::write(path, data).expect("a temporary file can be written");
-    let mut chunks = RunReader::open(path).expect("the file was just written");
+    let mut chunks = RunReader::open(&quorate_log::DiskPath::real(path)).expect("the file was just written");
     let mut at = 0;
     while let Ok(Some(chunk)) = chunks.next_chunk() {
         if quorate_state::snapshot::check(&chunk).is_ok() {

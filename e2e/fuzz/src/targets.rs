@@ -226,7 +226,7 @@ fn log_directory_resealed(data: &[u8]) {
             reseal(name, bytes);
         }
         let _ = Log::open(copy.clone(), options(3), None);
-        let mut scrub = Scrub::new(ID);
+        let mut scrub = Scrub::new(ID, u64::MAX);
         for _ in 0..200 {
             if let Ok(Scrubbed::Pass { .. }) = scrub.step(&mut copy) {
                 break;

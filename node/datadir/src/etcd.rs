@@ -7,12 +7,12 @@
 //! acknowledges anything.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use prost::Message;
+use quorate_log::{DiskPath, OpenMode};
 
 use crate::layout::ETCD_MEMBER;
 
@@ -55,7 +55,7 @@ pub fn database(data_dir: &Path) -> PathBuf {
 impl EtcdFiles {
     /// Examines a data directory without changing it.
     pub fn find(data_dir: &Path) -> Result<EtcdFiles> {
-        let member = data_dir.join(ETCD_MEMBER);
+        let member = DiskPath::real(data_dir).join(ETCD_MEMBER);
         let find = || -> io::Result<EtcdFiles> {
             if names_in(&member)?.is_empty() {
                 return Ok(EtcdFiles::None);
@@ -66,11 +66,11 @@ impl EtcdFiles {
             if names.is_empty() {
                 return Ok(EtcdFiles::WithoutLog);
             }
-            if names != [FIRST_LOG_FILE] || !database.try_exists()? {
+            if names != [FIRST_LOG_FILE] || !DiskPath::real(&database).is_present()? {
                 return Ok(EtcdFiles::Other);
             }
             let mut log = Vec::new();
-            File::open(logs.join(FIRST_LOG_FILE))?.take(LOG_BYTES_MAX).read_to_end(&mut log)?;
+            logs.join(FIRST_LOG_FILE).open(OpenMode::Read)?.take(LOG_BYTES_MAX).read_to_end(&mut log)?;
             let Some(members) = restored_members(&log) else { return Ok(EtcdFiles::Other) };
             let (name, url) = DEFAULT_MEMBER;
             let is_default = members == BTreeMap::from([(name.to_owned(), vec![url.to_owned()])]);
@@ -80,9 +80,9 @@ impl EtcdFiles {
     }
 }
 
-fn names_in(dir: &Path) -> io::Result<Vec<String>> {
-    match fs::read_dir(dir) {
-        Ok(entries) => entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+fn names_in(dir: &DiskPath) -> io::Result<Vec<String>> {
+    match dir.list() {
+        Ok(entries) => Ok(entries.iter().map(|entry| entry.name().to_owned()).collect()),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(Vec::new()),
         Err(error) => Err(error),
     }

@@ -1,14 +1,14 @@
 //! The files that keep a member from serving again after its data was found to be lost or outdated.
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
-use std::path::Path;
 
 use anyhow::{Context, Result};
+use quorate_log::DiskPath;
 use quorate_raft::types::MemberId;
 
 use crate::durable_file::write_durably;
 use crate::layout::{HALTED, LOST_IDS};
+use crate::small_files::SmallFile;
 
 const WITNESS: &str = "reported by ";
 
@@ -27,7 +27,7 @@ impl HaltRecord {
     }
 
     /// Returns `None` if the member has not halted. A damaged file still counts as a halt.
-    pub fn read(data_dir: &Path) -> Result<Option<HaltRecord>> {
+    pub fn read(data_dir: &DiskPath) -> Result<Option<HaltRecord>> {
         let Some(text) = read_text(&data_dir.join(HALTED))? else { return Ok(None) };
         Ok(Some(HaltRecord {
             why: text.lines().next().unwrap_or_default().to_owned(),
@@ -40,7 +40,7 @@ impl HaltRecord {
         }))
     }
 
-    pub fn write(&self, data_dir: &Path) -> Result<()> {
+    pub fn write(&self, data_dir: &DiskPath) -> Result<()> {
         let witness = self.witness_urls.iter().map(|url| format!("{WITNESS}{url}"));
         let lines = [self.why.clone()].into_iter().chain(witness);
         let text: String = lines.map(|line| line.replace('\n', " ") + "\n").collect();
@@ -50,11 +50,11 @@ impl HaltRecord {
 
 /// Returns the IDs that a joining member must not take, because the cluster has said that they ran on another
 /// directory.
-pub fn lost_ids(data_dir: &Path) -> Result<BTreeSet<MemberId>> {
+pub fn lost_ids(data_dir: &DiskPath) -> Result<BTreeSet<MemberId>> {
     Ok(read_text(&data_dir.join(LOST_IDS))?.unwrap_or_default().lines().filter_map(parse_id).collect())
 }
 
-pub fn write_lost_ids(data_dir: &Path, ids: &BTreeSet<MemberId>) -> Result<()> {
+pub fn write_lost_ids(data_dir: &DiskPath, ids: &BTreeSet<MemberId>) -> Result<()> {
     let lines: Vec<String> = ids.iter().map(|id| format!("{:x}\n", id.0)).collect();
     write_text(&data_dir.join(LOST_IDS), &lines.concat())
 }
@@ -63,15 +63,12 @@ fn parse_id(text: &str) -> Option<MemberId> {
     u64::from_str_radix(text, 16).ok().map(MemberId)
 }
 
-fn read_text(file: &Path) -> Result<Option<String>> {
-    match std::fs::read(file) {
-        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
-    }
+fn read_text(file: &DiskPath) -> Result<Option<String>> {
+    let bytes = SmallFile::at(file.clone()).read().with_context(|| format!("cannot read {}", file.display()))?;
+    Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-fn write_text(file: &Path, text: &str) -> Result<()> {
+fn write_text(file: &DiskPath, text: &str) -> Result<()> {
     write_durably(file, text.as_bytes()).with_context(|| format!("cannot write {}", file.display()))
 }
 
@@ -82,11 +79,11 @@ mod tests {
     #[test]
     fn a_halt_is_read_back_and_so_is_that_of_an_earlier_release() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(HaltRecord::read(dir.path()).unwrap(), None);
+        assert_eq!(HaltRecord::read(&DiskPath::real(&dir)).unwrap(), None);
         let record = HaltRecord { why: "lost".into(), witness_urls: vec!["http://a:1".into()] };
-        record.write(dir.path()).unwrap();
-        assert_eq!(HaltRecord::read(dir.path()).unwrap(), Some(record));
+        record.write(&DiskPath::real(&dir)).unwrap();
+        assert_eq!(HaltRecord::read(&DiskPath::real(&dir)).unwrap(), Some(record));
         std::fs::write(dir.path().join(HALTED), "its log is short\n").unwrap();
-        assert_eq!(HaltRecord::read(dir.path()).unwrap(), Some(HaltRecord::new("its log is short".into())));
+        assert_eq!(HaltRecord::read(&DiskPath::real(&dir)).unwrap(), Some(HaltRecord::new("its log is short".into())));
     }
 }

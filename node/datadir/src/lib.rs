@@ -1,14 +1,19 @@
-//! The files of a member's data directory, other than the write-ahead log and the registers.
+//! A member's data directory: starting from it, checking it, and its files other than the log and the registers.
 //!
-//! The running member reads and writes these files. The backup commands read a stopped member's files through
-//! [`survivor`].
+//! All access goes through a [`quorate_log::Volume`], so the simulator runs this code on its own disks. The backup
+//! commands read a stopped member's files through [`survivor`].
 
+pub mod check;
 pub mod checkpoints;
 pub mod durable_file;
+pub mod ends;
 pub mod etcd;
+pub mod files;
 pub mod halted;
 pub mod layout;
 pub mod loss;
+pub mod small_files;
+pub mod start;
 pub mod starts;
 pub mod survivor;
 pub mod swap;

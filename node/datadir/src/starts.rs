@@ -5,22 +5,17 @@
 //! ago. Each line describes one start with its generation (a start counter), its random nonce and a checksum.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::io;
 
 use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 
-use crate::durable_file::{checked_line, write_durably};
-use crate::layout;
+use crate::durable_file::checked_line;
+use crate::small_files::SmallFile;
 
 /// Returns the nonces of earlier process starts, keyed by generation. Rewrites the file once every [`LINEAGE_MAX`]
 /// starts.
-pub fn load_and_extend(data_dir: &Path, lineage: &Lineage) -> io::Result<BTreeMap<u64, u64>> {
-    let file = data_dir.join(layout::STARTS);
-    let bytes = match std::fs::read(&file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        bytes => bytes?,
-    };
+pub fn load_and_extend(file: &SmallFile, lineage: &Lineage) -> io::Result<BTreeMap<u64, u64>> {
+    let bytes = file.read()?.unwrap_or_default();
     // Skip damaged lines. A missing record of a process start is harmless, but a wrong nonce would halt the member.
     let mut starts: BTreeMap<u64, u64> =
         String::from_utf8_lossy(&bytes).split_inclusive('\n').filter_map(parse).collect();
@@ -29,7 +24,7 @@ pub fn load_and_extend(data_dir: &Path, lineage: &Lineage) -> io::Result<BTreeMa
     starts.extend(lineage.boots().map(|Boot { generation, nonce }| (generation, nonce)));
     if is_unsaved {
         let text: String = starts.iter().map(|(generation, nonce)| line(*generation, *nonce)).collect();
-        write_durably(&file, text.as_bytes())?;
+        file.write(text.as_bytes())?;
     }
     Ok(starts)
 }
@@ -51,15 +46,16 @@ mod tests {
     #[test]
     fn the_start_history_lists_every_member_start_and_skips_damaged_lines() {
         let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("starts");
+        let stored = SmallFile::at(quorate_log::DiskPath::real(&file));
         let mut lineage = Lineage::default();
         for generation in 1..=200 {
             lineage = lineage.after(Boot { generation, nonce: generation + 1_000 });
-            let starts = load_and_extend(dir.path(), &lineage).unwrap();
+            let starts = load_and_extend(&stored, &lineage).unwrap();
             assert!(starts.into_iter().eq((1..=generation).map(|generation| (generation, generation + 1_000))));
         }
-        let file = dir.path().join(layout::STARTS);
         std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replacen("1 3e9", "1 3e8", 1)).unwrap();
-        let starts = load_and_extend(dir.path(), &lineage).unwrap();
+        let starts = load_and_extend(&stored, &lineage).unwrap();
         assert_eq!((starts.get(&1), starts.get(&2)), (None, Some(&1_002)));
     }
 }

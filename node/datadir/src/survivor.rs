@@ -7,14 +7,14 @@ use std::path::Path;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use quorate_backup::{Backup, BackupExtension};
-use quorate_log::{DirectoryOwner, RealDisk, SalvagedLog, salvage_log};
+use quorate_log::{DirectoryOwner, DiskDirectory, DiskPath, SalvagedLog, salvage_log};
 use quorate_member::salvage::{SalvageError, Salvaged, position, salvage};
 use quorate_raft::types::{MemberId, Membership, Payload};
 use quorate_register::{RegisterFileState, RegisterOwner, read_registers};
 use quorate_state::{KeyRange, Machine, Range, View};
 
 use crate::checkpoints::{self, Snapshots};
-use crate::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS, has_log};
+use crate::layout::{CHECKPOINTS, LOG, REGISTERS, has_had_registers};
 use crate::loss::{DataLoss, Findings, Loss};
 use crate::swap;
 
@@ -30,13 +30,14 @@ pub struct Survivor {
     pub loss: Option<Loss>,
     /// Describes the writes to registers that damage has made unrecoverable.
     register_loss: Option<String>,
-    _lock: RealDisk,
+    _lock: DiskDirectory,
 }
 
 impl Survivor {
     /// Whether `path` is a data directory, as opposed to a backup or a directory of backups.
     pub fn is_at(path: &Path) -> bool {
-        path.join(LOG).is_dir() || swap::is_interrupted(path)
+        let dir = DiskPath::real(path);
+        dir.join(LOG).stat().is_ok_and(|log| log.is_dir) || swap::is_interrupted(&dir).unwrap_or(false)
     }
 
     /// Like [`Survivor::read_with`], but fails if damage has caused data loss.
@@ -50,14 +51,16 @@ impl Survivor {
     /// Fails if the member is running, its data is missing or from a newer release, or damage causes a loss that
     /// `policy` refuses.
     pub fn read_with(data_dir: &Path, policy: DataLoss) -> Result<Survivor> {
-        Survivor::read_files(data_dir, policy).with_context(|| format!("data directory {}", data_dir.display()))
+        Survivor::read_files(&DiskPath::real(data_dir), policy)
+            .with_context(|| format!("data directory {}", data_dir.display()))
     }
 
-    fn read_files(data_dir: &Path, policy: DataLoss) -> Result<Survivor> {
-        std::fs::read_dir(data_dir).context("it cannot be read")?;
-        ensure!(!swap::is_interrupted(data_dir), "a recovery was interrupted: start the member to complete it");
-        ensure!(has_log(data_dir)?, "it has no write-ahead log: give the --data-dir of a member");
-        let mut disk = RealDisk::read_only(&data_dir.join(LOG))?;
+    /// Like [`Survivor::read_with`], on any volume.
+    pub fn read_files(data_dir: &DiskPath, policy: DataLoss) -> Result<Survivor> {
+        data_dir.list().context("it cannot be read")?;
+        ensure!(!swap::is_interrupted(data_dir)?, "a recovery was interrupted: start the member to complete it");
+        ensure!(data_dir.join(LOG).is_present()?, "it has no write-ahead log: give the --data-dir of a member");
+        let mut disk = DiskDirectory::read_only(&data_dir.join(LOG))?;
         match disk.exclude_writers() {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 bail!("its member is running: stop the member first")
@@ -66,11 +69,11 @@ impl Survivor {
         }
         let (mut loaded, mut findings) = (None, Findings::default());
         let root = data_dir.join(CHECKPOINTS);
-        if root.try_exists()? {
+        if root.is_present()? {
             findings.checkpoint_index = checkpoints::newest_named_index(&root)?;
             let opened = Snapshots::open(root)?;
             let relative = |path: &Path| path.strip_prefix(data_dir).unwrap_or(path).display().to_string();
-            findings.damaged = opened.unreadable.iter().map(|run| relative(&run.path)).collect();
+            findings.damaged = opened.unreadable.iter().map(|run| relative(run.path.as_ref())).collect();
             loaded = opened.loaded;
         }
         let (meta, machine) = loaded.map_or_else(|| (None, Machine::new()), |(meta, machine)| (Some(meta), machine));
@@ -160,12 +163,12 @@ impl Survivor {
 }
 
 /// See [`read_registers`].
-fn registers(data_dir: &Path, owner: DirectoryOwner) -> Result<(BTreeMap<Bytes, Bytes>, RegisterFileState)> {
-    if !data_dir.join(HAS_REGISTERS).try_exists()? {
+fn registers(data_dir: &DiskPath, owner: DirectoryOwner) -> Result<(BTreeMap<Bytes, Bytes>, RegisterFileState)> {
+    if !has_had_registers(data_dir)? {
         return Ok((BTreeMap::new(), RegisterFileState::Intact));
     }
     let owner = RegisterOwner { cluster_id: owner.cluster_id, member_id: owner.member_id, salt: 0 };
-    Ok(match RealDisk::read_only(&data_dir.join(REGISTERS)) {
+    Ok(match DiskDirectory::read_only(&data_dir.join(REGISTERS)) {
         Ok(disk) => read_registers(disk, owner),
         Err(error) => (BTreeMap::new(), RegisterFileState::Unreadable(error.into())),
     })
@@ -175,7 +178,7 @@ fn registers(data_dir: &Path, owner: DirectoryOwner) -> Result<(BTreeMap<Bytes, 
 /// make the read fail. It cannot produce a wrong result, because every batch has a checksum.
 pub fn salvage_running(data_dir: &Path, applied: &View) -> Result<Salvaged> {
     let machine = applied.to_machine();
-    let read = salvage_log(&mut RealDisk::read_only(&data_dir.join(LOG))?, position(&machine))?;
+    let read = salvage_log(&mut DiskDirectory::read_only(&DiskPath::real(data_dir).join(LOG))?, position(&machine))?;
     if let Some(loss) = read.loss.filter(|loss| !loss.may_be_torn_write) {
         bail!("log entry {} is unreadable", loss.first_index);
     }

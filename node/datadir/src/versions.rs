@@ -1,31 +1,25 @@
 //! The file that records the agreed cluster version, and the errors for data from a newer release.
 
 use std::io;
-use std::path::Path;
 
 use quorate_state::ClusterVersion;
 
-use crate::durable_file::{checked_line, write_durably};
+use crate::durable_file::checked_line;
+use crate::small_files::SmallFile;
 
-/// The file that stores the last applied cluster version, so that an older binary can detect an unsupported version at
+/// Durably stores the last applied cluster version, so that an older binary can detect an unsupported version at
 /// startup. The log also records the version, but that is too late. By the time the binary reached that log entry, it
 /// would have responded to peers, and they would rely on this member.
-const FILE: &str = super::layout::CLUSTER_VERSION;
-
-/// Stores the cluster version. It is durable when this function returns.
-pub fn keep(dir: &Path, agreed: ClusterVersion) -> io::Result<()> {
-    write_durably(&dir.join(FILE), checked_line(&agreed.to_string()).as_bytes())
+pub fn keep(file: &SmallFile, agreed: ClusterVersion) -> io::Result<()> {
+    file.write(checked_line(&agreed.to_string()).as_bytes())
 }
 
 /// Reads the stored cluster version. A damaged file is ignored, because the log has the same information.
-pub fn kept(dir: &Path) -> io::Result<Option<ClusterVersion>> {
-    let text = match std::fs::read(dir.join(FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        read => read?,
-    };
+pub fn kept(file: &SmallFile) -> io::Result<Option<ClusterVersion>> {
+    let Some(text) = file.read()? else { return Ok(None) };
     let parsed = parse(&text);
     if parsed.is_none() {
-        tracing::warn!("{} is damaged and ignored", dir.join(FILE).display());
+        tracing::warn!("{} is damaged and ignored", file.display());
     }
     Ok(parsed)
 }
@@ -63,16 +57,17 @@ mod tests {
     #[test]
     fn the_cluster_version_round_trips_and_a_damaged_file_is_ignored() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        assert_eq!(kept(dir.path()).expect("readable"), None);
-        keep(dir.path(), ClusterVersion::new(7, 2)).expect("writable");
-        assert_eq!(kept(dir.path()).expect("readable"), Some(ClusterVersion::new(7, 2)));
-        let file = dir.path().join(FILE);
+        let file = dir.path().join("cluster-version");
+        let stored = SmallFile::at(quorate_log::DiskPath::real(&file));
+        assert_eq!(kept(&stored).expect("readable"), None);
+        keep(&stored, ClusterVersion::new(7, 2)).expect("writable");
+        assert_eq!(kept(&stored).expect("readable"), Some(ClusterVersion::new(7, 2)));
         let sound = std::fs::read(&file).expect("readable");
         for bit in 0..sound.len() * 8 {
             let mut rotten = sound.clone();
             rotten[bit / 8] ^= 1 << (bit % 8);
             std::fs::write(&file, &rotten).expect("writable");
-            assert_eq!(kept(dir.path()).expect("readable"), None, "bit {bit}");
+            assert_eq!(kept(&stored).expect("readable"), None, "bit {bit}");
         }
     }
 

@@ -5,38 +5,38 @@
 //! small file therefore stores the longest election timeout that may still apply. The stored value is lowered only
 //! after that timeout has elapsed.
 
-use std::io::ErrorKind;
-use std::path::PathBuf;
-
 use anyhow::{Context, Result};
 
-use crate::durable_file::{checked_line, write_durably};
+use crate::durable_file::checked_line;
+use crate::small_files::SmallFile;
+
+/// The longest election timeout that any release accepts.
+pub const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 
 #[derive(Debug)]
 pub struct VotePromise {
-    file: PathBuf,
+    file: SmallFile,
     own_us: u64,
     longest_us: u64,
 }
 
 impl VotePromise {
     /// Durably records the current election timeout if it exceeds the stored timeout. Must be called before the member
-    /// sends any Raft message.
-    pub fn begin(file: PathBuf, own_us: u64) -> Result<VotePromise> {
-        let kept_us = match std::fs::read(&file) {
-            Ok(bytes) => parse(&bytes).with_context(|| {
-                format!(
-                    "{} should hold microseconds with their checksum and holds {:?}: wait for the longest election \
-                     timeout this member ever had, then delete the file",
-                    file.display(),
-                    String::from_utf8_lossy(&bytes)
-                )
-            })?,
-            Err(error) if error.kind() == ErrorKind::NotFound => 0,
-            Err(error) => return Err(error).with_context(|| format!("cannot read {}", file.display())),
-        };
-        let promise = VotePromise { file, own_us, longest_us: own_us.max(kept_us) };
-        if promise.longest_us > kept_us {
+    /// sends any Raft message. `may_have_promised` is false if no other member can have led this one.
+    pub fn begin(file: SmallFile, own_us: u64, may_have_promised: bool) -> Result<VotePromise> {
+        let kept_us =
+            file.read().with_context(|| format!("cannot read {}", file.display()))?.and_then(|bytes| parse(&bytes));
+        let mut longest_us = own_us.max(kept_us.unwrap_or(0));
+        if kept_us.is_none() && may_have_promised {
+            longest_us = ELECTION_TIMEOUT_MS_MAX * 1_000;
+            tracing::warn!(
+                "{} is damaged or missing, so this member does not vote for {} s, which is the longest possible election timeout",
+                file.display(),
+                ELECTION_TIMEOUT_MS_MAX / 1_000
+            );
+        }
+        let promise = VotePromise { file, own_us, longest_us };
+        if Some(longest_us) > kept_us {
             promise.write(promise.longest_us)?;
         }
         Ok(promise)
@@ -54,7 +54,7 @@ impl VotePromise {
     }
 
     fn write(&self, us: u64) -> Result<()> {
-        write_durably(&self.file, line(us).as_bytes()).with_context(|| format!("cannot write {}", self.file.display()))
+        self.file.write(line(us).as_bytes()).with_context(|| format!("cannot write {}", self.file.display()))
     }
 }
 
@@ -71,21 +71,23 @@ fn parse(bytes: &[u8]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_log::DiskPath;
+
     use super::*;
 
     #[test]
     fn a_longer_vote_refusal_period_persists_across_restarts_until_it_is_lowered() {
         let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("promise");
-        assert_eq!(VotePromise::begin(file.clone(), 1_000).unwrap().refusal_us(), 1_000);
-        assert_eq!(VotePromise::begin(file.clone(), 150).unwrap().refusal_us(), 1_000);
+        let file = SmallFile::at(DiskPath::real(&dir).join("promise"));
+        assert_eq!(VotePromise::begin(file.clone(), 1_000, false).unwrap().refusal_us(), 1_000);
+        assert_eq!(VotePromise::begin(file.clone(), 150, false).unwrap().refusal_us(), 1_000);
         // If the member restarts before `lower` is called, the longer timeout still applies.
-        let again = VotePromise::begin(file.clone(), 150).unwrap();
+        let again = VotePromise::begin(file.clone(), 150, false).unwrap();
         assert_eq!(again.refusal_us(), 1_000);
         again.lower().unwrap();
-        assert_eq!(VotePromise::begin(file.clone(), 150).unwrap().refusal_us(), 150);
-        assert_eq!(VotePromise::begin(file.clone(), 2_000).unwrap().refusal_us(), 2_000);
-        assert_eq!(VotePromise::begin(file, 150).unwrap().refusal_us(), 2_000);
+        assert_eq!(VotePromise::begin(file.clone(), 150, false).unwrap().refusal_us(), 150);
+        assert_eq!(VotePromise::begin(file.clone(), 2_000, false).unwrap().refusal_us(), 2_000);
+        assert_eq!(VotePromise::begin(file, 150, false).unwrap().refusal_us(), 2_000);
     }
 
     #[test]
@@ -100,11 +102,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unparsable_vote_promise_file_fails_startup() {
+    fn a_member_that_has_lost_its_promise_refuses_votes_for_the_longest_timeout() {
         let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("promise");
-        std::fs::write(&file, "soon").unwrap();
-        let error = VotePromise::begin(file, 150).err().unwrap();
-        assert!(error.to_string().contains("soon"), "{error}");
+        let file = SmallFile::at(DiskPath::real(&dir).join("promise"));
+        let begin = || VotePromise::begin(file.clone(), 150, true).unwrap();
+        assert_eq!(begin().refusal_us(), 50_000_000);
+        file.write(b"soon").unwrap();
+        assert_eq!(begin().refusal_us(), 50_000_000);
+        begin().lower().unwrap();
+        assert_eq!(begin().refusal_us(), 150);
     }
 }

@@ -1,7 +1,7 @@
 //! The file system operations that the log uses.
 //!
-//! The log uses only this trait, so the same code runs on a real directory ([`crate::real`]) and on a simulated disk
-//! with injected faults (the module `faulty`). Paths are file names within one directory.
+//! The log and the registers use only this trait. A member implements it with a directory of its volume
+//! ([`crate::DiskDirectory`]). Paths are file names within that directory.
 
 use std::fmt;
 use std::io;

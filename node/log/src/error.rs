@@ -44,12 +44,22 @@ pub struct DirectoryOwner {
     pub incarnation: u64,
 }
 
+impl DirectoryOwner {
+    /// Identifies this owner's log in a [`crate::DurableEnd`].
+    pub(crate) fn store(self) -> u64 {
+        self.cluster_id ^ self.member_id.rotate_left(21) ^ self.incarnation.rotate_left(42)
+    }
+}
+
 /// An error from creating, opening or appending to the log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// The directory has no log, or its creation did not complete.
     #[error("the data directory has no log: bootstrap or join a cluster first")]
     Missing,
+    /// The log has been in use, but its meta file is gone. The log is left unchanged.
+    #[error("the file log/meta, which holds this member's vote, is missing although the log has been in use")]
+    LostMeta,
     /// The directory holds a log already.
     #[error("the data directory already holds a log: open the existing log, or use an empty directory")]
     Exists,
@@ -113,6 +123,7 @@ impl LogError {
             | LogError::Io { .. }
             | LogError::Vanished { .. }
             | LogError::Corrupt { .. }
+            | LogError::LostMeta
             | LogError::LostVote { .. }
             | LogError::CheckpointBehind { .. }
             | LogError::OutOfOrder { .. }

@@ -12,6 +12,7 @@ use bytes::BytesMut;
 use quorate_raft::types::{HardState, Index, Record, Recovered, SnapshotMeta, Term, WriteSeq};
 
 use crate::disk::{Disk, FileId};
+use crate::durable_end::DurableEnd;
 use crate::error::{DirectoryOwner, LogError, is_shortage};
 use crate::format::{
     BLOCK_BYTES, BatchEntries, BatchHeader, HEADER_BYTES, MetaSlot, SegmentHeader, batch_len_bytes, encode_record,
@@ -21,14 +22,14 @@ use crate::recover;
 use crate::segment::{SegmentStart, start_segment, write_first_meta};
 
 mod contents;
+mod damage;
 mod preallocation;
 
 pub(crate) use contents::{Segments, TermIndex};
 pub(crate) use preallocation::Spare;
 pub use preallocation::VolumeSpace;
 
-/// Name of the meta file, which stores the member's identity, term and vote in two slots. This file is created last, so
-/// a directory that lacks it holds no acknowledged write.
+/// Name of the meta file, which stores the member's identity, term and vote in two slots. This file is created last.
 pub const META_NAME: &str = "meta";
 /// Files with this suffix are incomplete and are removed when the log is opened.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".new";
@@ -50,7 +51,8 @@ pub(crate) fn segment_name(id: u64) -> String {
     format!("wal-{id:016x}.seg")
 }
 
-pub(crate) fn segment_id_of(name: &str) -> Option<u64> {
+/// Returns the number of the segment that has this file name.
+pub fn segment_id_of(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("wal-")?.strip_suffix(".seg")?;
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok())?
 }
@@ -119,6 +121,8 @@ pub struct Log<D> {
     meta_slot: usize,
     hard: HardState,
     mark: SnapshotMeta,
+    /// The index of the last mark that [`Log::discard_covered`] has written.
+    own_mark_index: Index,
     terms: TermIndex,
     segments: Segments,
     tail: Tail,
@@ -157,8 +161,8 @@ impl<D: Disk> Log<D> {
     /// Creates a log that starts at `bootstrap`.
     ///
     /// # Errors
-    /// Returns `Exists` if the directory already has a log. Files left by an interrupted `create` hold no acknowledged
-    /// write and are removed.
+    /// Returns `Exists` if the directory already has a log, or the remains of one. Files left by an interrupted
+    /// `create` hold no acknowledged write and are removed.
     ///
     /// # Durability
     /// On return the log, its identity and its first generation are durable.
@@ -169,11 +173,10 @@ impl<D: Disk> Log<D> {
         bootstrap: SnapshotMeta,
     ) -> Result<Log<D>, LogError> {
         let names = disk.list().map_err(failed("listing", "."))?;
-        if names.iter().any(|name| name == META_NAME) {
+        if recover::has_history(&mut disk)? {
             return Err(LogError::Exists);
         }
-        let is_remains =
-            |n: &&String| n.ends_with(UNFINISHED_SUFFIX) || *n == RESERVE_NAME || segment_id_of(n).is_some();
+        let is_remains = |n: &&String| n.ends_with(UNFINISHED_SUFFIX) || segment_id_of(n).is_some();
         for name in names.iter().filter(is_remains) {
             disk.remove(name).map_err(failed("removing", name))?;
         }
@@ -199,6 +202,7 @@ impl<D: Disk> Log<D> {
             mark: bootstrap,
             segments,
             tail,
+            own_mark_index: 0,
             remains_end: 0,
             spare: None,
             spare_pause: 0,
@@ -218,53 +222,23 @@ impl<D: Disk> Log<D> {
     /// Files are flushed and then read from the device, so data that exists only in the page cache is never trusted.
     ///
     /// # Errors
-    /// Returns `Missing`, `ForeignIdentity`, `Corrupt`, `LostVote` or `Io`. After any of these errors, the member must
-    /// not join the cluster. A failed open does not change any durable record.
+    /// Returns `Missing`, `LostMeta`, `ForeignIdentity`, `Corrupt`, `LostVote` or `Io`. After any of these errors, the
+    /// member must not join the cluster. A failed open does not change any durable record.
     ///
     /// # Durability
     /// On return, the returned contents, the new generation and the boot nonce are durable.
-    pub fn open(
+    pub fn open(disk: D, options: Options, expected: Option<&DirectoryOwner>) -> Result<(Log<D>, Recovered), LogError> {
+        Log::examine(disk, options, expected)?.open()
+    }
+
+    /// The first half of [`Log::open`], which reads and verifies the log but changes no file.
+    pub fn examine(
         mut disk: D,
         options: Options,
         expected: Option<&DirectoryOwner>,
-    ) -> Result<(Log<D>, Recovered), LogError> {
-        let found = recover::recover(&mut disk, &options, expected)?;
-        let recovered = Recovered {
-            hard: found.hard,
-            snapshot: found.mark.clone(),
-            entries: found.entries,
-            incarnation: found.meta.identity.incarnation,
-        };
-        let mut log = Log {
-            disk,
-            options,
-            identity: found.meta.identity,
-            generation: found.next_generation,
-            before: found.meta.lineage(),
-            meta_file: found.meta_file,
-            meta_write_no: found.meta.write_no,
-            meta_durable: [0; 2],
-            meta_slot: found.meta_slot,
-            hard: found.hard,
-            terms: TermIndex::new(&recovered.snapshot, &recovered.entries),
-            mark: found.mark,
-            segments: found.segments,
-            tail: found.tail,
-            remains_end: 0,
-            spare: None,
-            spare_pause: 0,
-            has_reserve: found.has_reserve,
-            is_space_lent: false,
-            removals: VecDeque::new(),
-            last_write: WriteSeq(0),
-            consumed_bytes: 0,
-            mean_batch_bytes: 0,
-            buffer: BytesMut::new(),
-            stopped: false,
-        };
-        log.write_meta()?;
-        log.removals.extend(log.segments.drop_behind(log.mark.index));
-        Ok((log, recovered))
+    ) -> Result<ExaminedLog<D>, LogError> {
+        let (found, recovered) = recover::examine(&mut disk, expected)?;
+        Ok(ExaminedLog { disk, options, found, recovered })
     }
 
     /// Makes the records durable, in order, as one batch.
@@ -354,6 +328,12 @@ impl<D: Disk> Log<D> {
                 return Err(LogError::OutOfOrder { seq: seq.0, what });
             }
             staged.last_write = *seq;
+            let record = match record {
+                Record::SnapshotMark(meta) if meta.index < self.own_mark_index => {
+                    &Record::SnapshotMark(self.mark.clone())
+                }
+                record => record,
+            };
             let keeps = staged.terms.apply(record).map_err(|what| LogError::OutOfOrder { seq: seq.0, what })?;
             let entries_crc = encode_record(record, keeps, &mut self.buffer);
             staged.note(record, keeps, entries_crc);
@@ -471,9 +451,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Writes the identity, generation, term and vote into the older meta slot.
-    fn write_meta(&mut self) -> Result<(), LogError> {
-        let slot = MetaSlot {
+    fn next_meta_slot(&self) -> MetaSlot {
+        MetaSlot {
             identity: self.identity,
             generation: self.generation,
             boot_nonce: self.options.boot_nonce,
@@ -481,7 +460,12 @@ impl<D: Disk> Log<D> {
             hard: self.hard,
             durable_seq: self.tail.seq,
             before: self.before,
-        };
+        }
+    }
+
+    /// Writes the identity, generation, term and vote into the older meta slot.
+    fn write_meta(&mut self) -> Result<(), LogError> {
+        let slot = self.next_meta_slot();
         let offset_bytes = (self.meta_slot * BLOCK_BYTES) as u64;
         self.write_inside(self.meta_file, offset_bytes, &slot.encode()).map_err(failed("writing", META_NAME))?;
         self.disk.datasync(self.meta_file).map_err(failed("flushing", META_NAME))?;
@@ -491,9 +475,14 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Records in the meta file that the last batch is durable. Recovery then treats damage to that batch as
-    /// corruption, instead of discarding the batch as a torn write. Call this when the log is idle. It costs up to two
-    /// flushes, or none if the meta file already records the batch.
+    /// How far the log is durable. Once this has been recorded, recovery treats damage up to there as corruption,
+    /// instead of discarding it as a torn write.
+    pub fn durable_end(&self) -> DurableEnd {
+        DurableEnd { store: self.identity.store(), position: self.tail.seq, last_index: self.terms.last }
+    }
+
+    /// Records the durable end in the meta file too, where every release looks for it. Call this after the last append.
+    /// It costs up to two flushes, and a failure stops the log, because the meta file also holds the vote.
     pub fn seal_tail(&mut self) -> Result<(), LogError> {
         if self.stopped {
             return Err(LogError::Stopped);
@@ -564,6 +553,62 @@ impl<D: Disk> Log<D> {
     /// next open.
     pub fn into_disk(self) -> D {
         self.disk
+    }
+}
+
+/// A log that has been read and found intact, and whose files are still unchanged.
+#[derive(Debug)]
+pub struct ExaminedLog<D> {
+    disk: D,
+    options: Options,
+    found: recover::Found,
+    recovered: Recovered,
+}
+
+impl<D: Disk> ExaminedLog<D> {
+    pub fn identity(&self) -> DirectoryOwner {
+        self.found.meta.identity
+    }
+
+    pub fn recovered(&self) -> &Recovered {
+        &self.recovered
+    }
+
+    /// Removes what a crash has left, and begins the next generation.
+    pub fn open(self) -> Result<(Log<D>, Recovered), LogError> {
+        let ExaminedLog { mut disk, options, found, recovered } = self;
+        let has_reserve = found.clean_up(&mut disk, &options)?;
+        let mut log = Log {
+            disk,
+            options,
+            identity: found.meta.identity,
+            generation: found.next_generation,
+            before: found.meta.lineage(),
+            meta_file: found.meta_file,
+            meta_write_no: found.meta.write_no,
+            meta_durable: [0; 2],
+            meta_slot: found.meta_slot,
+            hard: recovered.hard,
+            terms: TermIndex::new(&recovered.snapshot, &recovered.entries),
+            mark: recovered.snapshot.clone(),
+            segments: found.segments,
+            tail: found.tail,
+            own_mark_index: 0,
+            remains_end: 0,
+            spare: None,
+            spare_pause: 0,
+            has_reserve,
+            is_space_lent: false,
+            removals: VecDeque::new(),
+            last_write: WriteSeq(0),
+            consumed_bytes: 0,
+            mean_batch_bytes: 0,
+            buffer: BytesMut::new(),
+            stopped: false,
+        };
+        log.write_meta()?;
+        log.removals.extend(log.segments.drop_behind(log.mark.index));
+        Ok((log, recovered))
     }
 }
 

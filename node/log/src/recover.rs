@@ -1,28 +1,29 @@
 //! Replays the log at startup and distinguishes torn writes from corruption.
 //!
-//! Recovery must not modify durable records. It only zeroes a torn last batch and removes unfinished or obsolete files.
+//! The replay changes nothing. Only a member that goes on to start zeroes a torn last batch, and removes unfinished and
+//! obsolete files.
 
 use bytes::Bytes;
-use quorate_raft::types::{Entry, HardState, SnapshotMeta};
+use quorate_raft::types::{Entry, HardState, Index, Recovered, SnapshotMeta};
 
 use crate::disk::{Disk, FileId};
+use crate::durable_end::{DurableEnd, END_NAME};
 use crate::error::{DirectoryOwner, LogError};
 use crate::format::{
     BLOCK_BYTES, BatchEntries, BatchHeader, FORMAT_VERSION, HEADER_BYTES, META_BYTES, MetaSlot, SegmentHeader,
     StoredRecord, batch_len_bytes, decode_records,
 };
 use crate::log::{
-    META_NAME, Options, RESERVE_NAME, Segments, Tail, UNFINISHED_SUFFIX, failed, segment_id_of, segment_name,
+    META_NAME, Options, RESERVE_NAME, SPARE_NAME, Segments, Tail, UNFINISHED_SUFFIX, failed, segment_id_of,
+    segment_name,
 };
 
 /// Recovery reads a segment in pieces of this size, so that it needs no more memory than the running member did.
 const WINDOW_BYTES: u64 = 256 << 10;
 
 /// The result of recovery, from which `Log::open` builds the log.
+#[derive(Debug)]
 pub(crate) struct Found {
-    pub(crate) hard: HardState,
-    pub(crate) mark: SnapshotMeta,
-    pub(crate) entries: Vec<Entry>,
     pub(crate) segments: Segments,
     pub(crate) tail: Tail,
     /// The most recently written meta slot.
@@ -31,8 +32,22 @@ pub(crate) struct Found {
     /// The index of the meta slot to write next: the unreadable slot if there is one, and otherwise the older slot.
     pub(crate) meta_slot: usize,
     pub(crate) next_generation: u64,
-    /// Whether a usable reserve file exists.
-    pub(crate) has_reserve: bool,
+    names: Vec<String>,
+    /// The range of a torn batch in the last segment.
+    torn: Option<(u64, u64)>,
+}
+
+impl Found {
+    /// Zeroes a torn batch and removes leftover files. Returns whether a usable reserve file exists.
+    pub(crate) fn clean_up<D: Disk>(&self, disk: &mut D, options: &Options) -> Result<bool, LogError> {
+        if let Some(dirty) = self.torn {
+            let (file, name) = (self.tail.file, segment_name(self.tail.header.segment_id));
+            disk.zero_fill(file, dirty.0, dirty.1 - dirty.0).map_err(failed("clearing the torn end", &name))?;
+            disk.datasync(file).map_err(failed("flushing", &name))?;
+        }
+        remove_leftovers(disk, &self.names, &live_segments(&self.names)?)?;
+        keep_reserve(disk, options, &self.names)
+    }
 }
 
 /// The state that is accumulated while the log is replayed.
@@ -45,6 +60,10 @@ struct Replay {
     /// if earlier entries were in segments that have been removed.
     entries: Vec<Entry>,
     segments: Segments,
+    recorded: DurableEnd,
+    /// The index that the log must reach according to `recorded` and the later truncations. It reveals a missing
+    /// segment if no later segment has an entry.
+    last_index_min: Index,
 }
 
 /// The two meta slots as they were read from disk.
@@ -53,63 +72,103 @@ pub(crate) struct Meta {
     pub(crate) slots: [Option<MetaSlot>; 2],
 }
 
-pub(crate) fn recover<D: Disk>(
+/// Whether the directory holds anything more than an interrupted [`crate::Log::create`] can leave.
+pub fn has_history<D: Disk>(disk: &mut D) -> Result<bool, LogError> {
+    let (names, first) = (disk.list().map_err(failed("listing", "."))?, segment_name(1));
+    let is_later = |name: &String| {
+        [META_NAME, END_NAME, RESERVE_NAME, SPARE_NAME].contains(&name.as_str()) || segment_id_of(name) > Some(1)
+    };
+    if names.iter().any(is_later) {
+        return Ok(true);
+    }
+    if !names.contains(&first) {
+        return Ok(false);
+    }
+    let file = disk.open(&first).map_err(failed("opening", &first))?;
+    let is_unused = is_unused_segment(disk, file, &first);
+    disk.close(file);
+    Ok(!is_unused?)
+}
+
+/// Whether a segment has only the batch with which it was created. It gets its name after that batch is durable.
+fn is_unused_segment<D: Disk>(disk: &mut D, file: FileId, name: &str) -> Result<bool, LogError> {
+    let file_bytes = disk.len_bytes(file).map_err(failed("measuring", name))?;
+    let mut window = SegmentWindow { file, file_bytes, start: 0, bytes: Vec::new() };
+    let front = window.read(disk, name, 0, 2 * BLOCK_BYTES as u64)?;
+    let first = SegmentHeader::decode(front).and_then(|header| BatchHeader::decode(&front[BLOCK_BYTES..], &header));
+    let Some((batch, _)) = first else { return Ok(false) };
+    let used_bytes = BLOCK_BYTES + batch_len_bytes(batch.body_bytes as usize);
+    for offset in (used_bytes as u64..file_bytes).step_by(WINDOW_BYTES as usize) {
+        if window.read(disk, name, offset, WINDOW_BYTES)?.iter().any(|byte| *byte != 0) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+pub(crate) fn read_end<D: Disk>(disk: &mut D, owner: DirectoryOwner) -> Result<DurableEnd, LogError> {
+    DurableEnd::read(disk, owner.store()).map_err(failed("opening", END_NAME))
+}
+
+pub(crate) fn examine<D: Disk>(
     disk: &mut D,
-    options: &Options,
     expected: Option<&DirectoryOwner>,
-) -> Result<Found, LogError> {
+) -> Result<(Found, Recovered), LogError> {
     // A process crash can leave unflushed directory entries. Make them durable before relying on them.
     disk.sync_dir().map_err(failed("flushing", "the directory"))?;
     let names = disk.list().map_err(failed("listing", "."))?;
     if !names.iter().any(|name| name == META_NAME) {
-        return Err(LogError::Missing);
+        return Err(if has_history(disk)? { LogError::LostMeta } else { LogError::Missing });
     }
     let meta = read_meta(disk)?;
     let (newest_slot, newest) = check_meta(&meta, expected)?;
     let ids = live_segments(&names)?;
-    let mut replay = Replay::default();
+    let mut replay = Replay { recorded: read_end(disk, newest.identity)?, ..Replay::default() };
+    let durable_seq = newest.durable_seq.max(replay.recorded.position);
     let mut tail: Option<Tail> = None;
-    let mut tail_was_cut = false;
+    let mut torn = None;
     for (position, id) in ids.iter().enumerate() {
         let is_last = position + 1 == ids.len();
         let mut walk = Walk::read(disk, *id, &newest.identity, tail.as_ref())?;
         replay.segments.open(*id);
         walk.replay(disk, &mut replay)?;
-        let cut = walk.end(disk, is_last, &newest)?;
-        if let Some(dirty) = cut {
-            tail_was_cut = true;
-            disk.zero_fill(walk.tail.file, dirty.0, dirty.1 - dirty.0)
-                .map_err(failed("clearing the torn end", &segment_name(*id)))?;
-            disk.datasync(walk.tail.file).map_err(failed("flushing", &segment_name(*id)))?;
-        }
+        torn = walk.end(disk, is_last, durable_seq)?;
         if let Some(before) = tail.replace(walk.tail) {
             disk.close(before.file);
         }
     }
     let tail = tail.ok_or_else(|| corrupt(META_NAME, 0, "no segment file exists"))?;
     let (mark, entries, hard) = conclude(replay.mark, replay.entries, replay.hard, &tail)?;
+    let last_index = mark.index + entries.len() as u64;
+    if last_index < replay.last_index_min {
+        let what = format!(
+            "entries {} to {} were in an earlier segment, which is missing",
+            last_index + 1,
+            replay.last_index_min
+        );
+        return Err(corrupt(&segment_name(ids[0]), 0, what));
+    }
     let unreadable = meta.slots.iter().position(Option::is_none);
-    if tail_was_cut && let Some(slot) = unreadable {
+    if torn.is_some()
+        && let Some(slot) = unreadable
+    {
         return Err(LogError::LostVote { slot });
     }
     check_vote(&hard, replay.hard_seq, &newest)?;
-    remove_leftovers(disk, &names, &ids)?;
-    let has_reserve = keep_reserve(disk, options, &names)?;
     // If a slot of the meta file is unreadable, it may have held a generation one higher than the readable slot. Skip a
     // generation in that case, so that no generation is used twice.
     let step = if unreadable.is_some() { 2 } else { 1 };
-    Ok(Found {
-        hard,
-        mark,
-        entries,
+    let found = Found {
         segments: replay.segments,
         tail,
         meta: newest,
         meta_file: meta.file,
         meta_slot: unreadable.unwrap_or(1 - newest_slot),
         next_generation: newest.generation.saturating_add(step),
-        has_reserve,
-    })
+        names,
+        torn,
+    };
+    Ok((found, Recovered { hard, snapshot: mark, entries, incarnation: newest.identity.incarnation }))
 }
 
 pub(crate) fn corrupt(file: &str, offset_bytes: u64, what: impl Into<String>) -> LogError {
@@ -269,6 +328,9 @@ impl Walk {
             for record in decode_records(body).map_err(bad)? {
                 replay.take(record, header.seq).map_err(bad)?;
             }
+            if header.seq == replay.recorded.position {
+                replay.last_index_min = replay.recorded.last_index;
+            }
             self.tail.seq = header.seq;
             self.tail.chain = crc;
             self.tail.held = header.held;
@@ -290,7 +352,7 @@ impl Walk {
     }
 
     /// Classifies the bytes after the last valid batch. Returns the range of a torn batch, which the caller must zero.
-    fn end<D: Disk>(&mut self, disk: &mut D, is_last: bool, newest: &MetaSlot) -> Result<Option<(u64, u64)>, LogError> {
+    fn end<D: Disk>(&mut self, disk: &mut D, is_last: bool, durable_seq: u64) -> Result<Option<(u64, u64)>, LogError> {
         let at = self.tail.offset_bytes;
         if self.tail.seq < self.tail.header.first_seq {
             let what =
@@ -311,11 +373,9 @@ impl Walk {
                 return Err(corrupt(&self.name, at, what));
             }
         }
-        if is_last && newest.durable_seq >= expected_seq {
-            let what = format!(
-                "batch {expected_seq} was durable (the durable sequence is {}) but cannot be read",
-                newest.durable_seq
-            );
+        if is_last && durable_seq >= expected_seq {
+            let what =
+                format!("batch {expected_seq} was durable (the durable sequence is {durable_seq}) but cannot be read");
             return Err(corrupt(&self.name, at, what));
         }
         if dirty_end.is_some() && !is_last {
@@ -351,6 +411,7 @@ impl Replay {
                 let keep = self.entries.partition_point(|entry| entry.index <= index);
                 self.entries.truncate(keep);
                 self.segments.truncated(index);
+                self.last_index_min = self.last_index_min.min(index);
             }
             StoredRecord::Mark { meta, keeps } => {
                 if keeps {
@@ -359,6 +420,7 @@ impl Replay {
                 } else {
                     self.entries.clear();
                     self.segments.cleared();
+                    self.last_index_min = 0;
                 }
                 self.mark = Some(meta);
             }

@@ -18,7 +18,7 @@ use crate::format::{
     decode_records, encode_record, first_batch_seed,
 };
 use crate::log::{Options, UNFINISHED_SUFFIX, failed, segment_name};
-use crate::recover::{Meta, check_meta, corrupt, live_segments, read_meta};
+use crate::recover::{Meta, check_meta, corrupt, live_segments, read_end, read_meta};
 use crate::segment::{SegmentStart, fill_unnamed, replace_log};
 
 /// Suffix of the copy that is kept of each damaged file.
@@ -73,6 +73,8 @@ pub struct Repair {
     /// Whether the log is open for writing, in which case its active segment is skipped.
     is_in_use: bool,
     identity: Option<DirectoryOwner>,
+    /// See [`Repair::rely_on`].
+    checkpoint: Option<SnapshotMeta>,
 }
 
 impl Repair {
@@ -85,6 +87,7 @@ impl Repair {
             rewrite: None,
             is_in_use: false,
             identity: None,
+            checkpoint: None,
         }
     }
 
@@ -99,14 +102,23 @@ impl Repair {
     }
 
     /// Adds entries from another member as candidate replacements for damaged entries. They are used only if they match
-    /// this log's checksums.
-    pub fn offer(&mut self, entries: Vec<Entry>) {
+    /// this log's checksums. Returns whether any of them is new.
+    pub fn offer(&mut self, entries: Vec<Entry>) -> bool {
+        let mut is_new = false;
         for entry in entries {
             let known = self.offered.entry(entry.index).or_default();
             if !known.contains(&entry) {
                 known.push(entry);
+                is_new = true;
             }
         }
+        is_new
+    }
+
+    /// Lets the repair give up damaged entries that this durable checkpoint covers, although the log still retains them
+    /// for slow followers.
+    pub fn rely_on(&mut self, checkpoint: SnapshotMeta) {
+        self.checkpoint = Some(checkpoint);
     }
 
     /// Reads the whole log and rebuilds what it can. Changes nothing on disk.
@@ -126,17 +138,17 @@ impl Repair {
         let (_, newest) = check_meta(&meta, expected)?;
         self.identity = Some(newest.identity);
         let ids = live_segments(&names)?;
-        let mut known = KnownLog::new(&options, &meta, newest, self);
+        let mut known = KnownLog::new(&options, &meta, newest, read_end(disk, newest.identity)?.position, self);
         let (mut rewritten, mut rebuilt, mut damaged) = (Vec::new(), Vec::new(), Vec::new());
         let mut before: Option<End> = None;
         let mut next = ids.first().map(|id| read_segment(disk, *id)).transpose()?;
         for (position, id) in ids.iter().enumerate() {
-            let Some(mut bytes) = next.take() else { break };
+            let Some((mut bytes, unreadable)) = next.take() else { break };
             if self.is_in_use && position + 1 == ids.len() {
                 break;
             }
             next = ids.get(position + 1).map(|id| read_segment(disk, *id)).transpose()?;
-            let after = next.as_ref().map(|bytes| After::of(bytes, *id + 1, &known));
+            let after = next.as_ref().map(|(bytes, _)| After::of(bytes, *id + 1, &known));
             let (name, lost_before) = (segment_name(*id), known.lost.len());
             let mut walk = SegmentRepair {
                 name: name.clone(),
@@ -145,7 +157,7 @@ impl Repair {
                 known: &mut known,
                 rewritten: Vec::new(),
             };
-            let end = walk.mend(before.as_ref(), after.as_ref())?;
+            let end = walk.mend(before.as_ref(), after.as_ref(), &unreadable)?;
             let found = std::mem::take(&mut walk.rewritten);
             if !found.is_empty() || known.lost.len() > lost_before {
                 damaged.push(name.clone());
@@ -156,6 +168,7 @@ impl Repair {
             }
             before = Some(end);
         }
+        self.checkpoint.iter().for_each(|checkpoint| known.advance_mark(checkpoint));
         let lost = std::mem::take(&mut known.lost);
         let is_dead = |forgotten: &Forgotten| !self.is_in_use && known.is_dead(forgotten);
         let alive: Vec<&Forgotten> = lost.iter().filter(|forgotten| !is_dead(forgotten)).collect();
@@ -189,7 +202,7 @@ impl Repair {
             return rewrite.write(disk, &self.options);
         }
         for (name, bytes) in std::mem::take(&mut self.rebuilt) {
-            let damaged = read_whole(disk, &name)?;
+            let (damaged, _) = read_whole(disk, &name)?;
             put_aside(disk, &name, &damaged)?;
             replace(disk, &name, &bytes)?;
         }
@@ -232,25 +245,27 @@ fn write_new<D: Disk>(disk: &mut D, name: &str, bytes: &[u8]) -> Result<(), LogE
     Ok(())
 }
 
-fn read_whole<D: Disk>(disk: &mut D, name: &str) -> Result<Vec<u8>, LogError> {
+/// Returns the contents of a file, and the offsets of the blocks that the disk cannot read.
+fn read_whole<D: Disk>(disk: &mut D, name: &str) -> Result<(Vec<u8>, Vec<usize>), LogError> {
     let file = disk.open(name).map_err(failed("opening", name))?;
     disk.sync_and_forget(file).map_err(failed("flushing", name))?;
     let len_bytes = disk.len_bytes(file).map_err(failed("measuring", name))?;
     let mut bytes = vec![0u8; len_bytes as usize];
-    let read = disk.read_at(file, 0, &mut bytes);
-    if read.is_err() {
+    let mut unreadable = Vec::new();
+    if disk.read_at(file, 0, &mut bytes).is_err() {
         // Retry block by block, and treat unreadable blocks as zeroed.
         for (at, block) in bytes.chunks_mut(BLOCK_BYTES).enumerate() {
             if disk.read_at(file, (at * BLOCK_BYTES) as u64, block).is_err() {
                 block.fill(0);
+                unreadable.push(at * BLOCK_BYTES);
             }
         }
     }
     disk.close(file);
-    Ok(bytes)
+    Ok((bytes, unreadable))
 }
 
-fn read_segment<D: Disk>(disk: &mut D, id: u64) -> Result<Vec<u8>, LogError> {
+fn read_segment<D: Disk>(disk: &mut D, id: u64) -> Result<(Vec<u8>, Vec<usize>), LogError> {
     read_whole(disk, &segment_name(id))
 }
 
@@ -258,6 +273,8 @@ fn read_segment<D: Disk>(disk: &mut D, id: u64) -> Result<Vec<u8>, LogError> {
 struct KnownLog<'a> {
     identity: DirectoryOwner,
     newest: MetaSlot,
+    /// Every batch up to this sequence number was durable, and so was its term and vote in the meta file.
+    durable_seq: u64,
     nonces: Vec<u64>,
     /// Whether both meta slots are readable.
     has_both_slots: bool,
@@ -286,7 +303,7 @@ struct Forgotten {
 }
 
 impl<'a> KnownLog<'a> {
-    fn new(options: &Options, meta: &Meta, newest: MetaSlot, repair: &'a Repair) -> KnownLog<'a> {
+    fn new(options: &Options, meta: &Meta, newest: MetaSlot, recorded_seq: u64, repair: &'a Repair) -> KnownLog<'a> {
         let slots: Vec<&MetaSlot> = meta.slots.iter().flatten().collect();
         let mut nonces: Vec<u64> = slots.iter().map(|slot| slot.boot_nonce).collect();
         nonces.push(options.boot_nonce);
@@ -296,6 +313,7 @@ impl<'a> KnownLog<'a> {
         KnownLog {
             identity: newest.identity,
             newest,
+            durable_seq: newest.durable_seq.max(recorded_seq),
             nonces,
             has_both_slots: slots.len() == meta.slots.len(),
             slot_hards: slots.iter().map(|slot| slot.hard).collect(),
@@ -334,6 +352,13 @@ impl<'a> KnownLog<'a> {
         self.state.take(record);
     }
 
+    /// Continues as if the log ended with a mark at `checkpoint`, if that entry was read after the last lost batch.
+    fn advance_mark(&mut self, checkpoint: &SnapshotMeta) {
+        if self.entries.iter().any(|entry| entry.position() == checkpoint.position()) {
+            self.take(&StoredRecord::Mark { meta: checkpoint.clone(), keeps: true }, u64::MAX);
+        }
+    }
+
     /// Records an unrecoverable batch and continues as if the log started after it.
     fn forget(&mut self, forgotten: Forgotten) {
         self.lost.push(forgotten);
@@ -349,7 +374,7 @@ impl<'a> KnownLog<'a> {
         self.mark_seq > forgotten.seq
             && forgotten.last_index <= mark
             && self.has_both_slots
-            && self.newest.durable_seq >= forgotten.seq
+            && self.durable_seq >= forgotten.seq
     }
 
     /// Prepares to rewrite the log as one new segment.
@@ -401,7 +426,7 @@ impl Rewrite {
     /// process crashes before all old segments are removed, the repair runs again.
     fn write<D: Disk>(self, disk: &mut D, options: &Options) -> Result<(), LogError> {
         for name in &self.damaged {
-            let bytes = read_whole(disk, name)?;
+            let (bytes, _) = read_whole(disk, name)?;
             put_aside(disk, name, &bytes)?;
         }
         // Remove any file left by a crashed attempt. If the removal fails, creating the file reports an error.
@@ -543,7 +568,7 @@ impl SegmentRepair<'_, '_> {
         self.rewritten.push(RepairNote { file: self.name.clone(), offset_bytes: at as u64, what });
     }
 
-    fn mend(&mut self, before: Option<&End>, after: Option<&After>) -> Result<End, LogError> {
+    fn mend(&mut self, before: Option<&End>, after: Option<&After>, unreadable: &[usize]) -> Result<End, LogError> {
         let header = find_header(self.bytes, self.id, self.known, before)
             .ok_or_else(|| self.bad(0, "the segment header is unreadable and cannot be reconstructed"))?;
         let block = header.encode();
@@ -570,6 +595,14 @@ impl SegmentRepair<'_, '_> {
             let Some(lost) = self.judge(at, &header, &end, after)? else { break };
             let (next_at, next_end) = self.rebuild(&lost, &header)?;
             (at, end) = (next_at, next_end);
+        }
+        let begun = self.bytes.get(at..).and_then(|rest| BatchHeader::decode(rest, &header));
+        let last_batch = at..at + begun.map_or(BLOCK_BYTES, |(batch, _)| batch_len_bytes(batch.body_bytes as usize));
+        if after.is_none() && unreadable.iter().any(|block| last_batch.contains(block)) {
+            return Err(self.bad(at, "the disk cannot read a block that may belong to the last batch"));
+        }
+        if let Some(block) = unreadable.first().filter(|_| self.rewritten.is_empty()) {
+            self.note(*block, "a block that the disk cannot read".to_owned());
         }
         if after.is_some() && self.bytes[at.min(self.bytes.len())..].iter().any(|byte| *byte != 0) {
             // A finished segment contains only zeros after its last batch.
@@ -604,7 +637,7 @@ impl SegmentRepair<'_, '_> {
         let is_promised = later.is_some()
             || after_seq.is_some_and(|first_seq| first_seq > expected)
             || matches!(after, Some(After::UnreadableHeader)) && own.is_some()
-            || after.is_none() && self.known.newest.durable_seq >= expected;
+            || after.is_none() && self.known.durable_seq >= expected;
         if !is_promised {
             return Ok(None);
         }
@@ -977,7 +1010,7 @@ impl BodySearch<'_> {
 /// the batch. This ensures that a guessed record never determines the member's current vote.
 fn hards(known: &KnownLog<'_>, seq: u64, (term_min, term_max): (Term, Term)) -> Vec<HardState> {
     let mut hards: Vec<HardState> = known.state.hard.into_iter().collect();
-    if !known.has_both_slots || known.newest.durable_seq < seq {
+    if !known.has_both_slots || known.durable_seq < seq {
         return hards;
     }
     hards.extend(&known.slot_hards);

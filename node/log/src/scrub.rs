@@ -1,4 +1,4 @@
-//! Verifies finished segments in the background, to find corruption while it can still be repaired.
+//! Verifies the files of an open log in the background, to find corruption while it can still be repaired.
 //!
 //! The caller controls the rate of verification by calling `step`. Verification writes nothing, and holds at most part
 //! of one batch in memory.
@@ -6,10 +6,10 @@
 use std::io;
 
 use crate::disk::{Disk, FileId};
-use crate::error::{DirectoryOwner, LogError};
+use crate::error::{DirectoryOwner, LogError, is_shortage};
 use crate::format::{BLOCK_BYTES, BatchHeader, HEADER_BYTES, SegmentHeader, batch_len_bytes};
-use crate::log::{failed, segment_name};
-use crate::recover::{corrupt, live_segments};
+use crate::log::{META_NAME, failed, segment_name};
+use crate::recover::{corrupt, live_segments, read_meta};
 
 /// Maximum number of bytes read per step.
 const STEP_BYTES: usize = 256 << 10;
@@ -19,15 +19,19 @@ const STEP_BYTES: usize = 256 << 10;
 pub enum Scrubbed {
     /// This many bytes were read, and the pass continues.
     Bytes(u64),
-    /// Every finished segment has been read once.
+    /// Every file has been read once.
     Pass { segments: u64, bytes: u64 },
 }
 
-/// An incremental verification of the finished segments of an open log.
+/// An incremental verification of the meta file and the segments of an open log.
 #[derive(Debug)]
 pub struct Scrub {
     identity: DirectoryOwner,
-    last_done: u64,
+    durable_seq: u64,
+    /// The ID of the segment that is being verified or was verified last. The meta file counts as segment 0.
+    current: Option<u64>,
+    /// The file that has failed once, and gets a second reading.
+    suspect: Option<u64>,
     at: Option<ScrubPosition>,
     segments: u64,
     bytes: u64,
@@ -43,21 +47,49 @@ struct ScrubPosition {
     chain: u32,
     offset_bytes: u64,
     len_bytes: u64,
+    /// For the active segment, the last batch to verify. Later ones may be incomplete.
+    last_seq: Option<u64>,
     /// The batch whose body is being read: its header, the header's CRC, the number of body bytes read so far, and
     /// their CRC.
     body: Option<(BatchHeader, u32, u64, u32)>,
 }
 
 impl Scrub {
-    pub fn new(identity: DirectoryOwner) -> Scrub {
-        Scrub { identity, last_done: 0, at: None, segments: 0, bytes: 0 }
+    /// The batches up to `durable_seq` must have been flushed.
+    pub fn new(identity: DirectoryOwner, durable_seq: u64) -> Scrub {
+        Scrub { identity, durable_seq, current: None, suspect: None, at: None, segments: 0, bytes: 0 }
     }
 
     /// Verifies the next header or the next part of a batch.
     ///
     /// # Errors
-    /// Returns `Corrupt` if the current segment is damaged. The next step continues with the following segment.
+    /// Returns `Corrupt` if the current file was damaged or unreadable in two readings. The next step continues with the
+    /// following file. After any other error the pass cannot be completed.
     pub fn step<D: Disk>(&mut self, disk: &mut D) -> Result<Scrubbed, LogError> {
+        let damage = match self.advance(disk) {
+            Err(LogError::Io { operation, file, source }) if operation != "listing" && !is_shortage(&source) => {
+                corrupt(&file, 0, format!("{operation} it failed: {source}"))
+            }
+            Err(damage @ LogError::Corrupt { .. }) => damage,
+            other => return other,
+        };
+        if std::mem::replace(&mut self.suspect, self.current) == self.current {
+            return Err(damage);
+        }
+        self.current = self.current.and_then(|id| id.checked_sub(1));
+        Ok(Scrubbed::Bytes(0))
+    }
+
+    fn advance<D: Disk>(&mut self, disk: &mut D) -> Result<Scrubbed, LogError> {
+        if self.current.is_none() {
+            self.current = Some(0);
+            let meta = read_meta(disk)?;
+            disk.close(meta.file);
+            return match meta.slots.iter().position(|slot| slot.is_none_or(|slot| slot.identity != self.identity)) {
+                Some(slot) => Err(corrupt(META_NAME, (slot * BLOCK_BYTES) as u64, "the slot cannot be read")),
+                None => Ok(Scrubbed::Bytes(2 * BLOCK_BYTES as u64)),
+            };
+        }
         let Some(mut place) = self.at.take() else { return self.begin(disk) };
         let name = segment_name(place.id);
         match place.read_on(disk, &name) {
@@ -75,17 +107,16 @@ impl Scrub {
         }
     }
 
-    /// Starts scrubbing the next finished segment.
+    /// Starts scrubbing the next segment.
     fn begin<D: Disk>(&mut self, disk: &mut D) -> Result<Scrubbed, LogError> {
         let names = disk.list().map_err(failed("listing", "."))?;
-        let mut ids = live_segments(&names)?;
-        ids.pop();
-        let Some(id) = ids.into_iter().find(|id| *id > self.last_done) else {
+        let ids = live_segments(&names)?;
+        let Some(id) = ids.iter().copied().find(|id| Some(*id) > self.current) else {
             let pass = Scrubbed::Pass { segments: self.segments, bytes: self.bytes };
-            *self = Scrub::new(self.identity);
+            *self = Scrub::new(self.identity, self.durable_seq);
             return Ok(pass);
         };
-        self.last_done = id;
+        self.current = Some(id);
         let name = segment_name(id);
         let file = match disk.open(&name) {
             Ok(file) => file,
@@ -106,6 +137,12 @@ impl Scrub {
             disk.close(file);
             return Err(corrupt(&name, 0, "the segment header cannot be read"));
         };
+        // A busy log can grow faster than it is verified, so the pass ends with the segments that existed at its start.
+        if header.first_seq > self.durable_seq {
+            disk.close(file);
+            self.current = Some(u64::MAX);
+            return Ok(Scrubbed::Bytes(BLOCK_BYTES as u64));
+        }
         let (seq, chain) = (header.first_seq - 1, header.chain);
         self.at = Some(ScrubPosition {
             file,
@@ -115,6 +152,7 @@ impl Scrub {
             chain,
             offset_bytes: BLOCK_BYTES as u64,
             len_bytes,
+            last_seq: (ids.last() == Some(&id)).then_some(self.durable_seq),
             body: None,
         });
         Ok(Scrubbed::Bytes(BLOCK_BYTES as u64))
@@ -125,7 +163,7 @@ impl ScrubPosition {
     /// Reads one header or part of a body, and returns the number of bytes read. Returns `None` after the last batch.
     fn read_on<D: Disk>(&mut self, disk: &mut D, name: &str) -> Result<Option<u64>, LogError> {
         let Some((header, crc, done_bytes, body_crc)) = self.body.take() else {
-            if self.offset_bytes + HEADER_BYTES as u64 > self.len_bytes {
+            if self.offset_bytes + HEADER_BYTES as u64 > self.len_bytes || self.last_seq == Some(self.seq) {
                 return Ok(None);
             }
             let mut block = [0u8; HEADER_BYTES];
@@ -164,8 +202,13 @@ impl ScrubPosition {
         Ok(Some(read_bytes))
     }
 
-    /// Checks that the next segment's header continues from the last batch read.
+    /// Checks that no durable batch is missing at the end of the segment.
     fn check_end<D: Disk>(&self, disk: &mut D, name: &str, identity: &DirectoryOwner) -> Result<(), LogError> {
+        let missing =
+            || corrupt(name, self.offset_bytes, format!("batch {} was durable but cannot be read", self.seq + 1));
+        if let Some(last_seq) = self.last_seq {
+            return if self.seq < last_seq { Err(missing()) } else { Ok(()) };
+        }
         let next = segment_name(self.id + 1);
         let Ok(file) = disk.open(&next) else { return Ok(()) };
         let mut block = vec![0u8; BLOCK_BYTES];
@@ -173,10 +216,7 @@ impl ScrubPosition {
         disk.close(file);
         let header = read.ok().and_then(|()| SegmentHeader::decode(&block)).filter(|h| h.identity == *identity);
         match header {
-            Some(header) if (header.first_seq, header.chain) != (self.seq + 1, self.chain) => {
-                let what = format!("batch {} was durable but cannot be read", self.seq + 1);
-                Err(corrupt(name, self.offset_bytes, what))
-            }
+            Some(header) if (header.first_seq, header.chain) != (self.seq + 1, self.chain) => Err(missing()),
             // Damage to the next segment is reported when that segment is scrubbed.
             Some(_) | None => Ok(()),
         }

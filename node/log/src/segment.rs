@@ -4,14 +4,12 @@
 //! A file is not part of the log until it has its final name, so an attempt that runs out of space can be discarded and
 //! retried.
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use quorate_raft::types::{Entry, HardState, Record, SnapshotMeta};
 
 use crate::disk::{Disk, FileId};
 use crate::error::{DirectoryOwner, LogError, is_shortage};
-use crate::format::{
-    BLOCK_BYTES, BatchEntries, HEADER_BYTES, META_BYTES, MetaSlot, SegmentHeader, batch_len_bytes, encode_record,
-};
+use crate::format::{BLOCK_BYTES, BatchEntries, HEADER_BYTES, MetaSlot, SegmentHeader, batch_len_bytes, encode_record};
 use crate::identity::Lineage;
 use crate::log::{META_NAME, Options, RESERVE_NAME, SPARE_NAME, Spare, Tail, UNFINISHED_SUFFIX, failed, segment_name};
 
@@ -243,12 +241,24 @@ pub(crate) fn write_first_meta<D: Disk>(
         durable_seq,
         before: Lineage::default(),
     };
-    let file = disk.create(META_NEW_NAME, META_BYTES as u64).map_err(failed("creating", META_NEW_NAME))?;
+    let file = write_new_meta(disk, &slot)?;
+    install_meta(disk).map(|()| file)
+}
+
+/// Writes and flushes a meta file under its temporary name.
+pub(crate) fn write_new_meta<D: Disk>(disk: &mut D, slot: &MetaSlot) -> Result<FileId, LogError> {
+    let file = disk.create(META_NEW_NAME, 0).map_err(failed("creating", META_NEW_NAME));
     // Both meta slots are initialized, so that an unreadable slot always indicates damage.
-    let both = Bytes::from([slot.encode(), slot.encode()].concat());
-    disk.write_at(file, 0, &both).map_err(failed("writing", META_NEW_NAME))?;
-    disk.datasync(file).map_err(failed("flushing", META_NEW_NAME))?;
+    let both = [slot.encode(), slot.encode()].concat();
+    let written = file.and_then(|file| {
+        let written = disk.write_at(file, 0, &both).and_then(|()| disk.datasync(file));
+        written.map(|()| file).map_err(failed("writing", META_NEW_NAME)).inspect_err(|_| disk.close(file))
+    });
+    // Free the name for the next attempt.
+    written.inspect_err(|_| drop(disk.remove(META_NEW_NAME)))
+}
+
+pub(crate) fn install_meta<D: Disk>(disk: &mut D) -> Result<(), LogError> {
     disk.rename(META_NEW_NAME, META_NAME).map_err(failed("renaming", META_NAME))?;
-    disk.sync_dir().map_err(failed("flushing the directory after creating", META_NAME))?;
-    Ok(file)
+    disk.sync_dir().map_err(failed("flushing the directory after creating", META_NAME))
 }

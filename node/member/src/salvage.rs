@@ -46,6 +46,20 @@ pub fn position(machine: &Machine) -> LogPosition {
     LogPosition { term: machine.overview().applied_term(), index: machine.applied_index() }
 }
 
+fn command_of(entry: &Entry) -> Result<Option<Command>, SalvageError> {
+    let Payload::Data(data) = &entry.payload else { return Ok(None) };
+    Ok(Some(decode_proposal(data.clone()).ok_or(SalvageError::UnknownEntry(entry.index))?.command))
+}
+
+/// Applies committed entries as a running member does.
+pub fn replay_committed(mut machine: Machine, entries: &[Entry]) -> Result<Machine, SalvageError> {
+    for entry in entries {
+        machine.apply(entry.index, entry.term, command_of(entry)?.as_ref());
+        check_version(&machine)?;
+    }
+    Ok(machine)
+}
+
 /// Applies the rest of `log` to `machine`, and then executes every pending write. `machine` and `log` must come from
 /// the same member.
 ///
@@ -63,13 +77,7 @@ pub fn salvage(mut machine: Machine, log: &Recovered) -> Result<Salvaged, Salvag
     }));
     let mut first_auth_revision = enabled_auth_revision(&machine);
     for entry in tail {
-        let command = match &entry.payload {
-            Payload::Noop | Payload::Config(_) => None,
-            Payload::Data(_) if unconfirmed.contains(&entry.index) => None,
-            Payload::Data(data) => {
-                Some(decode_proposal(data.clone()).ok_or(SalvageError::UnknownEntry(entry.index))?.command)
-            }
-        };
+        let command = if unconfirmed.contains(&entry.index) { None } else { command_of(entry)? };
         machine.apply(entry.index, entry.term, command.as_ref());
         check_version(&machine)?;
         first_auth_revision = first_auth_revision.or_else(|| enabled_auth_revision(&machine));

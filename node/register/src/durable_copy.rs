@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_log::Disk;
+use quorate_log::{Disk, DurableEnd};
 
 use crate::copy::{EpochRequest, RegisterCopy, Reply};
 use crate::file::{RegisterError, RegisterFile, RegisterOwner};
@@ -17,8 +17,8 @@ pub struct DurableCopy<D: Disk> {
     file: RegisterFile<D>,
     /// The quota for all registers.
     bytes_max: u64,
-    /// Set after a disk error, when the file's contents are unknown. The member then serves no registers until it
-    /// restarts.
+    /// Set after a disk error, when the file's contents are unknown. The member then serves no registers until the file
+    /// is written again.
     has_failed: bool,
 }
 
@@ -76,6 +76,20 @@ impl<D: Disk> DurableCopy<D> {
             self.file.flush()?;
         }
         Ok(replies)
+    }
+
+    /// How far the file is durable, or `None` after a disk error.
+    pub fn durable_end(&self) -> Option<DurableEnd> {
+        (!self.has_failed).then(|| self.file.end())
+    }
+
+    /// Writes the registers from memory to a new file in the directory `disk`, after the file was damaged or a write to
+    /// it has failed. The requests of a failed write take effect, which is safe because their outcome is unknown to
+    /// their callers. If this fails, the copy serves no requests until a later call succeeds.
+    pub fn recreate_file(&mut self, disk: D) -> Result<(), RegisterError> {
+        let written = self.file.recreate(disk, self.copy.records());
+        self.has_failed = written.is_err();
+        written
     }
 
     pub fn into_disk(self) -> D {

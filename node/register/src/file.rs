@@ -1,21 +1,22 @@
 //! The file of a register copy: an append-only sequence of records in checksummed batches.
 //!
 //! ```text
-//! header, 64 bytes       magic, format, salt, cluster, member, checksum
+//! header, 64 bytes       magic, format, salt, cluster, member, length when written, checksum
 //! batch, any number      mark (from salt and offset), length, checksum, records, padding to a multiple of 8
 //! zeros                  preallocated, so that an append changes no file metadata
 //! ```
 //!
-//! An incomplete batch at the end of the file is discarded. It is assumed that the batch was never flushed, and
-//! therefore never acknowledged. As in the Raft log, this case cannot be distinguished from a disk that has lost
-//! exactly the last batch. An invalid batch followed by a valid batch is corruption, and the member must stop serving
-//! registers. The marker that starts each batch depends on a secret salt and on the batch's offset, so client data
-//! cannot be mistaken for a batch.
+//! An incomplete batch at the end of the file is discarded as a torn write, unless the header or the recorded
+//! [`DurableEnd`] shows that it was flushed. A file that ends before either, or that has a valid batch after an invalid
+//! one, is damaged, and the member must stop serving registers. Releases before 0.7 ignore the length in the header, and
+//! write zeros there. The marker that starts each batch depends on a secret salt and on the batch's offset, so client
+//! data cannot be mistaken for a batch.
 
 use std::io;
+use std::ops::ControlFlow;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_log::{Disk, FileId, is_shortage};
+use quorate_log::{Disk, DurableEnd, END_NAME, FileId, is_shortage};
 
 use crate::codec::CodecError;
 use crate::copy::RegisterRecord;
@@ -62,7 +63,7 @@ pub enum RegisterError {
     Foreign { cluster_id: u64, member_id: u64 },
     #[error("cannot access the register file: {0}")]
     Io(#[from] io::Error),
-    #[error("an earlier write to the register file failed: restart this member")]
+    #[error("an earlier write to the register file failed")]
     Failed,
 }
 
@@ -87,18 +88,18 @@ fn checksum(mark: u64, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&mark.to_le_bytes()), body)
 }
 
-fn head(owner: RegisterOwner, salt: u64) -> [u8; HEAD_BYTES] {
+fn head(owner: RegisterOwner, salt: u64, len_bytes: u64) -> [u8; HEAD_BYTES] {
     let mut out = BytesMut::with_capacity(HEAD_BYTES);
     out.put_u64_le(MAGIC);
     out.put_u32_le(FORMAT);
-    [salt, owner.cluster_id, owner.member_id].into_iter().for_each(|word| out.put_u64_le(word));
+    [salt, owner.cluster_id, owner.member_id, len_bytes].into_iter().for_each(|word| out.put_u64_le(word));
     out.resize(HEAD_CRC_AT, 0);
     out.put_u32_le(crc32c::crc32c(&out));
     out[..].try_into().expect("the header has a fixed length")
 }
 
-/// Validates the header and its owner, and returns the salt.
-fn read_head(head: &[u8; HEAD_BYTES], owner: RegisterOwner) -> Result<u64, RegisterError> {
+/// Validates the header and its owner, and returns the salt and the length with which the file was written.
+fn read_head(head: &[u8; HEAD_BYTES], owner: RegisterOwner) -> Result<(u64, u64), RegisterError> {
     let mut fields = &head[..];
     let (magic, format) = (fields.get_u64_le(), fields.get_u32_le());
     let (salt, cluster_id, member_id) = (fields.get_u64_le(), fields.get_u64_le(), fields.get_u64_le());
@@ -109,7 +110,7 @@ fn read_head(head: &[u8; HEAD_BYTES], owner: RegisterOwner) -> Result<u64, Regis
     if (cluster_id, member_id) != (owner.cluster_id, owner.member_id) {
         return Err(RegisterError::Foreign { cluster_id, member_id });
     }
-    Ok(salt)
+    Ok((salt, fields.get_u64_le()))
 }
 
 /// Encodes `records` as one batch for the file offset `at`.
@@ -135,27 +136,39 @@ impl<D: Disk> RegisterFile<D> {
         is_new: bool,
         take: &mut dyn FnMut(RegisterRecord),
     ) -> Result<RegisterFile<D>, RegisterError> {
+        // The previous process may have ended before the name of a rewritten file was durable.
+        disk.sync_dir()?;
         let names = disk.list()?;
-        if names.iter().any(|name| name == NEW_NAME) {
-            disk.remove(NEW_NAME)?;
-        }
         if !names.iter().any(|name| name == NAME) {
-            if !is_new {
+            if !is_new || names.iter().any(|name| name == END_NAME) {
                 return Err(RegisterError::Missing);
             }
             let written = write_new(&mut disk, owner, owner.salt, std::iter::empty())?;
             disk.close(written.0);
             install(&mut disk)?;
         }
-        RegisterFile::load(disk, owner, take)
+        let mut file = RegisterFile::load(disk, owner, take)?;
+        remove_unfinished(&mut file.disk)?;
+        Ok(file)
     }
 
     /// Reads the existing file without changing it.
     pub(crate) fn load(
-        mut disk: D,
+        disk: D,
         owner: RegisterOwner,
         take: &mut dyn FnMut(RegisterRecord),
     ) -> Result<RegisterFile<D>, RegisterError> {
+        let (mut file, written_bytes) = RegisterFile::at_first_batch(disk, owner)?;
+        let recorded = DurableEnd::read(&mut file.disk, file.salt)?;
+        file.read(take)?;
+        if file.end < recorded.position.max(written_bytes) {
+            return Err(RegisterError::Damaged { at: file.end });
+        }
+        Ok(file)
+    }
+
+    /// Reads the header. Also returns the length with which the file was written.
+    fn at_first_batch(mut disk: D, owner: RegisterOwner) -> Result<(RegisterFile<D>, u64), RegisterError> {
         let file = disk.open(NAME)?;
         // Sync the file before reading it. Writes that a crashed process did not flush may be visible in the page cache
         // although they are not on disk.
@@ -166,10 +179,13 @@ impl<D: Disk> RegisterFile<D> {
             return Err(RegisterError::Damaged { at: 0 });
         }
         disk.read_at(file, 0, &mut block)?;
-        let salt = read_head(&block, owner)?;
-        let mut opened = RegisterFile { disk, owner, file, salt, end: HEAD_BYTES as u64, allocated, is_torn: false };
-        opened.read(take)?;
-        Ok(opened)
+        let (salt, written_bytes) = read_head(&block, owner)?;
+        Ok((RegisterFile { disk, owner, file, salt, end: HEAD_BYTES as u64, allocated, is_torn: false }, written_bytes))
+    }
+
+    /// The end of the appended batches, which is durable once they have been flushed.
+    pub(crate) fn end(&self) -> DurableEnd {
+        DurableEnd { store: self.salt, position: self.end, last_index: 0 }
     }
 
     fn read(&mut self, take: &mut dyn FnMut(RegisterRecord)) -> Result<(), RegisterError> {
@@ -272,9 +288,44 @@ impl<D: Disk> RegisterFile<D> {
         Ok(())
     }
 
+    /// Writes `records` to a new file in the directory `disk`, which replaces this file and its directory.
+    pub(crate) fn recreate(
+        &mut self,
+        mut disk: D,
+        records: impl Iterator<Item = RegisterRecord>,
+    ) -> Result<(), RegisterError> {
+        let salt = mark(self.owner.salt, self.salt);
+        let (file, end) = write_new(&mut disk, self.owner, salt, records)?;
+        install(&mut disk)?;
+        *self = RegisterFile { disk, owner: self.owner, file, salt, end, allocated: end, is_torn: false };
+        Ok(())
+    }
+
     pub(crate) fn into_disk(self) -> D {
         self.disk
     }
+}
+
+/// Verifies the file of a running member up to `durable`, and passes the size of each batch to `pace`. This also fails
+/// if the member has rewritten the file since it was at `durable`.
+pub fn verify_registers(
+    disk: impl Disk,
+    owner: RegisterOwner,
+    durable: DurableEnd,
+    mut pace: impl FnMut(u64) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, RegisterError> {
+    let (mut file, _) = RegisterFile::at_first_batch(disk, owner)?;
+    if file.salt != durable.store {
+        return Err(RegisterError::Damaged { at: 0 });
+    }
+    while file.end < durable.position {
+        let (body, end) = file.batch_at(file.end)?.ok_or(RegisterError::Damaged { at: file.end })?;
+        file.end = end;
+        if pace(body.len() as u64).is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
+    }
+    Ok(ControlFlow::Continue(()))
 }
 
 /// Writes and syncs a complete file under the temporary name. The directory entry is not synced.
@@ -284,11 +335,27 @@ fn write_new(
     salt: u64,
     records: impl Iterator<Item = RegisterRecord>,
 ) -> Result<(FileId, u64), RegisterError> {
-    if disk.list()?.iter().any(|name| name == NEW_NAME) {
-        disk.remove(NEW_NAME)?;
-    }
+    remove_unfinished(disk)?;
     let file = disk.create(NEW_NAME, 0)?;
-    disk.write_at(file, 0, &head(owner, salt))?;
+    fill(disk, file, owner, salt, records).map(|end| (file, end)).inspect_err(|_| {
+        // Free the space now, since the volume may be full.
+        disk.close(file);
+        let _ = disk.remove(NEW_NAME);
+    })
+}
+
+fn remove_unfinished(disk: &mut impl Disk) -> io::Result<()> {
+    if disk.list()?.iter().any(|name| name == NEW_NAME) { disk.remove(NEW_NAME) } else { Ok(()) }
+}
+
+/// Writes and syncs the contents of an empty file, and returns its length.
+fn fill(
+    disk: &mut impl Disk,
+    file: FileId,
+    owner: RegisterOwner,
+    salt: u64,
+    records: impl Iterator<Item = RegisterRecord>,
+) -> Result<u64, RegisterError> {
     let mut end = HEAD_BYTES as u64;
     let mut records = records.peekable();
     while records.peek().is_some() {
@@ -306,8 +373,9 @@ fn write_new(
         disk.write_at(file, end, &batch)?;
         end += batch.len() as u64;
     }
+    disk.write_at(file, 0, &head(owner, salt, end))?;
     disk.datasync(file)?;
-    Ok((file, end))
+    Ok(end)
 }
 
 /// Atomically and durably replaces the current file with the temporary one.

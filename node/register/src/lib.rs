@@ -99,7 +99,7 @@ pub use copy::{
 };
 pub use durable_copy::{DurableCopy, RegisterFileState, read_registers};
 pub use epoch::Epoch;
-pub use file::{RegisterError, RegisterOwner};
+pub use file::{RegisterError, RegisterOwner, verify_registers};
 pub use operation::{Ask, Count, Done, Operation, Task, Unreached};
 pub use quorum::FixedQuorum;
 pub use transfer::RegisterTransfer;

@@ -8,13 +8,12 @@
 
 use std::collections::BinaryHeap;
 use std::iter::Peekable;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, Staged, beside};
+use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, Staged};
 use quorate_datadir::versions;
 use quorate_member::checkpointing::ENTRY_OVERHEAD_BYTES;
 use quorate_member::{CallError, MemberInput, Proposal, decode_proposal};
@@ -101,8 +100,6 @@ pub(crate) struct Applier {
     was_restored: bool,
     /// An entry requires a newer release, so no further entries are applied.
     is_too_old: bool,
-    /// The directory of the cluster version file.
-    dir: PathBuf,
 }
 
 /// The responses and notifications to send after the state is published.
@@ -120,7 +117,6 @@ impl Applier {
         shared: Arc<Shared>,
         checkpoints: Sender<Checkpoint>,
         checkpoint_every: u64,
-        dir: PathBuf,
     ) -> Applier {
         Applier {
             term: meta.term,
@@ -146,7 +142,6 @@ impl Applier {
             reviewed_index: 0,
             was_restored: false,
             is_too_old: false,
-            dir,
         }
     }
 
@@ -214,7 +209,7 @@ impl Applier {
                 (self.is_checkpointing, self.retry_at) = (false, has_failed.then(|| now.after(pause_us)));
             }
             // This also ends the pause after a failure, because the member cannot restart meanwhile.
-            ApplyInput::CheckpointDamaged => self.retry_at = Some(clock::now()),
+            ApplyInput::CheckpointNeeded => self.retry_at = Some(clock::now()),
             ApplyInput::Install(_) => unreachable!("a snapshot install is never part of a batch of inputs"),
         }
     }
@@ -353,7 +348,7 @@ impl Applier {
     /// later entries could be misread. Returns whether applying has stopped.
     fn ends_as_too_old(&mut self, agreed: ClusterVersion, before: ClusterVersion) -> bool {
         if agreed > before
-            && let Err(error) = versions::keep(&self.dir, agreed)
+            && let Err(error) = versions::keep(&self.shared.files.small.cluster_version, agreed)
         {
             // Not fatal: the version is also in the log.
             tracing::warn!(%error, "cannot write the cluster version file");
@@ -381,7 +376,7 @@ impl Applier {
         let machine = match staged.adopt() {
             Ok(machine) => machine,
             Err(error) => {
-                self.inbox.post(DriverInput::WriteFailed { error: format!("cannot adopt a snapshot: {error}") });
+                self.inbox.post(DriverInput::WriteFailed { error: format!("cannot adopt a snapshot: {error:#}") });
                 return;
             }
         };
@@ -395,7 +390,7 @@ impl Applier {
         let installed = TimeMark { revision: overview.revision(), applied_us: clock::now().0, complete_us: 0 };
         self.shared.journal.lock().timeline.record_time(installed);
         // Free the replaced state on another thread, because freeing a large state is slow.
-        beside(move || drop(replaced));
+        self.shared.files.snapshots.beside(move || drop(replaced));
         self.term = meta.term;
         self.config = Arc::new(meta.config.clone());
         self.config_at = meta.config_at;
@@ -464,7 +459,7 @@ impl Applier {
         }
         (self.reviewed, self.reviewed_index, self.may_shrink) = (now, index, false);
         let view = state.reader().view();
-        let costs = self.shared.snapshots.rewrite_costs(view.size_bytes(), view.full_run_bytes());
+        let costs = self.shared.files.snapshots.rewrite_costs(view.size_bytes(), view.full_run_bytes());
         let is_shrunk = index > self.checkpointed && !view.compaction_pending();
         is_shrunk && costs.should_shrink(&disk.volume(), &self.shared.checkpoints.sizing_of_rewrites(sizing))
     }

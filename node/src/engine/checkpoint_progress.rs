@@ -27,6 +27,7 @@ pub(crate) struct CheckpointProgress {
     failures: AtomicU64,
     /// Whether the last attempt to send the current checkpoint as a snapshot failed.
     has_transfer_failed: AtomicBool,
+    is_requested: AtomicBool,
     throttled: Mutex<Duration>,
     /// The free space that the running checkpoint asks the log to provide.
     pub(super) wanted_bytes: AtomicU64,
@@ -48,6 +49,15 @@ impl CheckpointProgress {
 
     pub(crate) fn backlog(&self) -> MutexGuard<'_, LogBacklog> {
         locked(&self.backlog)
+    }
+
+    /// Asks for a checkpoint within seconds, even if none is due or the last one has failed.
+    pub(crate) fn request(&self) {
+        self.is_requested.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn take_request(&self) -> bool {
+        self.is_requested.swap(false, Ordering::Relaxed)
     }
 
     pub(super) fn set_running(&self, running: Option<RunningCheckpoint>) {

@@ -1,6 +1,5 @@
 //! The checkpoint thread. It makes the state durable so that the log can be truncated.
 
-use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
@@ -8,6 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use quorate_datadir::checkpoints::{Checkpoint, Snapshots};
 use quorate_datadir::durable_file;
+use quorate_datadir::files::MemberFiles;
 use quorate_member::MemberInput;
 use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan, VolumeUse};
 use quorate_process::size;
@@ -16,7 +16,7 @@ use quorate_state::KeyValue;
 
 use crate::engine::checkpoint_progress::RunningCheckpoint;
 use crate::engine::shared::Shared;
-use crate::mailbox::channels::{ApplyInput, DriverInput};
+use crate::mailbox::channels::ApplyInput;
 use crate::mailbox::inbox::Inbox;
 
 const POLL: Duration = Duration::from_millis(20);
@@ -24,6 +24,7 @@ const CHECK_FILES_EVERY: Duration = Duration::from_secs(2);
 
 const NO_SPACE: &str = "no space for a checkpoint, so the log keeps growing: free disk space, enlarge the volume or \
                         raise the exhausted OS limit";
+const NO_WRITE: &str = "cannot write a checkpoint, so the log keeps growing: check the disk";
 const NO_REWRITE: &str = "cannot rewrite the damaged checkpoint: do not restart this member";
 
 /// The changes of a checkpoint that did not fit. The next checkpoint includes them, so that it can still be
@@ -36,16 +37,10 @@ struct UnwrittenChanges {
 
 /// Writes checkpoints in the background. Each checkpoint waits until the local log is durable up to the checkpoint's
 /// index, because a leader can commit entries before its own flush, and a checkpoint must not be ahead of the log.
-pub(crate) fn run(
-    snapshots: &Snapshots,
-    inputs: &Receiver<Checkpoint>,
-    inbox: &Inbox,
-    apply: &Sender<ApplyInput>,
-    shared: &Shared,
-    data_dir: &Path,
-) {
+pub(crate) fn run(inputs: &Receiver<Checkpoint>, inbox: &Inbox, apply: &Sender<ApplyInput>, shared: &Shared) {
     let (progress, mut unwritten) = (&shared.checkpoints, None::<UnwrittenChanges>);
-    while let Some(mut checkpoint) = next_checkpoint(snapshots, inputs, apply, data_dir) {
+    let (snapshots, mut has_rewrite_failed) = (&shared.files.snapshots, false);
+    while let Some(mut checkpoint) = next_checkpoint(inputs, apply, shared, has_rewrite_failed) {
         let meta = checkpoint.meta.clone();
         if let Some(mut earlier) = unwritten.take().filter(|earlier| Some(earlier.index) == checkpoint.since) {
             earlier.changes.append(&mut checkpoint.changes);
@@ -55,7 +50,7 @@ pub(crate) fn run(
             tracing::warn!("cannot remove an abandoned snapshot transfer: {error:#}");
         }
         let kept = UnwrittenChanges { since: checkpoint.since, index: meta.index, changes: checkpoint.changes.clone() };
-        let written = match await_log_and_space(snapshots, &checkpoint, shared, data_dir) {
+        let written = match await_log_and_space(snapshots, &checkpoint, shared) {
             Ok(Some(CheckpointPlan::Full)) => snapshots.rewrite(checkpoint).inspect(|_| progress.note_transfer(false)),
             Ok(Some(_)) => snapshots.write(checkpoint),
             Ok(None) => return,
@@ -64,6 +59,7 @@ pub(crate) fn run(
         progress.set_running(None);
         progress.wanted_bytes.store(0, Ordering::Relaxed);
         let has_failed = written.is_err();
+        has_rewrite_failed = has_failed && needs_rewrite(&shared.files);
         unwritten = has_failed.then_some(kept);
         match written {
             Ok(true) => {
@@ -72,42 +68,37 @@ pub(crate) fn run(
             }
             // An installed snapshot covers it.
             Ok(false) => progress.note_durable(meta.index),
-            // The member must not stop while its only intact state is in memory.
-            Err(error) if needs_rewrite(snapshots, data_dir) => {
-                progress.note_failure(NO_REWRITE, &format!("{error:#}"))
-            }
-            // Not fatal: the log is kept longer, and the checkpoint is attempted again.
+            // No failure is fatal: the log is kept longer, and the checkpoint is attempted again.
+            Err(error) if has_rewrite_failed => progress.note_failure(NO_REWRITE, &format!("{error:#}")),
             Err(error) if is_shortage(&error) => progress.note_failure(NO_SPACE, &format!("{error:#}")),
-            Err(error) => inbox.post(DriverInput::WriteFailed { error: format!("checkpoint: {error:#}") }),
+            Err(error) => progress.note_failure(NO_WRITE, &format!("{error:#}")),
         }
         let _ = apply.send(ApplyInput::CheckpointDone { has_failed });
     }
 }
 
 /// Whether the member's only intact state is in memory.
-pub(crate) fn needs_rewrite(snapshots: &Snapshots, data_dir: &Path) -> bool {
-    // If the whole data directory is lost, the log thread stops the member. The directory must then stay empty.
-    if !super::repair::log_dir(data_dir).exists() {
+pub(crate) fn needs_rewrite(files: &MemberFiles) -> bool {
+    if files.is_gone() {
         return false;
     }
-    snapshots.check_files();
-    snapshots.is_damaged()
+    files.snapshots.check_files();
+    files.snapshots.is_damaged()
 }
 
-/// Waits for the next checkpoint, and requests one if the current checkpoint is damaged.
+/// Waits for the next checkpoint, and requests one if the current checkpoint is damaged. After a rewrite has failed, the
+/// apply thread decides when to repeat it.
 fn next_checkpoint(
-    snapshots: &Snapshots,
     inputs: &Receiver<Checkpoint>,
     apply: &Sender<ApplyInput>,
-    data_dir: &Path,
+    shared: &Shared,
+    has_rewrite_failed: bool,
 ) -> Option<Checkpoint> {
     loop {
         let next = inputs.recv_timeout(CHECK_FILES_EVERY);
-        let is_damaged = needs_rewrite(snapshots, data_dir);
+        let is_needed = (needs_rewrite(&shared.files) && !has_rewrite_failed) | shared.checkpoints.take_request();
         match next {
-            Err(RecvTimeoutError::Timeout) if is_damaged => {
-                apply.send(ApplyInput::CheckpointDamaged).ok()?;
-            }
+            Err(RecvTimeoutError::Timeout) if is_needed => apply.send(ApplyInput::CheckpointNeeded).ok()?,
             Err(RecvTimeoutError::Timeout) => {}
             Ok(_) | Err(RecvTimeoutError::Disconnected) => return next.ok(),
         }
@@ -124,7 +115,6 @@ fn await_log_and_space(
     snapshots: &Snapshots,
     checkpoint: &Checkpoint,
     shared: &Shared,
-    data_dir: &Path,
 ) -> Result<Option<CheckpointPlan>> {
     let (progress, index, pace) = (&shared.checkpoints, checkpoint.meta.index, checkpoint.pace.clone());
     let costs = snapshots.costs(checkpoint);
@@ -136,14 +126,14 @@ fn await_log_and_space(
         let volume = VolumeUse { free_bytes, retiring_bytes, ..shared.disk.volume() };
         match costs.plan(&volume, &progress.sizing_of_rewrites(shared.memory.sizing())) {
             CheckpointPlan::NoSpace(bytes) => return Err(MissingSpace(bytes).into()),
-            _ if shared.is_ending() => return Ok(None),
+            _ if shared.is_ending() || shared.files.is_gone() => return Ok(None),
             _ if shared.status.load().raft.durable < index => progress.awaited_index.store(index, Ordering::Relaxed),
             CheckpointPlan::AwaitSpace(bytes) => {
                 expect(bytes);
                 progress.wanted_bytes.store(bytes.saturating_sub(retiring_bytes), Ordering::Relaxed);
                 // The file is briefly absent while another thread uses its space for a small file.
                 if volume.reserved_bytes + retiring_bytes == 0
-                    && let Err(error) = durable_file::release_checkpoint_reserve(data_dir)
+                    && let Err(error) = durable_file::release_checkpoint_reserve(&shared.files.dir)
                     && error.kind() != std::io::ErrorKind::NotFound
                 {
                     return Err(error.into());

@@ -1,11 +1,26 @@
 //! Disk and quota status, for admission control and monitoring. The driver and the services act on these values.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, mpsc};
 
-use quorate_log::VolumeSpace;
+use quorate_datadir::check::DirectoryDamage;
+use quorate_log::{LogError, VolumeSpace};
 use quorate_member::checkpointing::VolumeUse;
+use quorate_process::locked;
+use quorate_raft::types::SnapshotMeta;
 
-/// Disk status, written by the log thread and the scrubber.
+/// A step of a repair that only the log thread can take. Each calls the method of [`quorate_log::Log`] with its name.
+#[derive(Debug)]
+pub(crate) enum LogChore {
+    ReplaceMeta,
+    FinishSegment(u64),
+    DiscardCovered(Box<SnapshotMeta>),
+}
+
+type AskedChore = (LogChore, mpsc::Sender<Result<(), LogError>>);
+
+/// Disk status, written by the log thread and the check of the data directory.
 #[derive(Debug, Default)]
 pub struct DiskHealth {
     free_bytes: AtomicU64,
@@ -17,12 +32,15 @@ pub struct DiskHealth {
     is_low: AtomicBool,
     /// This member is the leader and rejects writes that add data.
     is_growth_refused: AtomicBool,
-    /// The number of completed scrub passes. Each pass rereads the finished log segments to detect corruption.
+    /// The number of completed checks of the data directory.
     pub scrub_passes: AtomicU64,
     pub scrub_bytes: AtomicU64,
-    /// Number of damaged segments found. `repaired_segments` counts the segments that were repaired.
+    /// Number of damaged segments found. `repaired_segments` counts those that were repaired or removed.
     pub damaged_segments: AtomicU64,
     pub repaired_segments: AtomicU64,
+    /// What the checks have found, as far as it is not repaired.
+    damage: Mutex<DirectoryDamage>,
+    chores: Mutex<Vec<AskedChore>>,
 }
 
 impl DiskHealth {
@@ -90,10 +108,40 @@ impl DiskHealth {
     pub(crate) fn refuse_growth(&self, refused: bool) {
         self.is_growth_refused.store(refused, Ordering::Relaxed);
     }
-    /// The number of damaged log segments that have not been repaired. Such a segment stays damaged until it is
-    /// repaired at the next startup or is removed from the log.
+    /// The number of damaged log files that have been neither repaired nor removed.
     pub fn rot_open(&self) -> u64 {
-        self.damaged_segments.load(Ordering::Relaxed).saturating_sub(self.repaired_segments.load(Ordering::Relaxed))
+        locked(&self.damage).log.len() as u64
+    }
+
+    pub(crate) fn damage(&self) -> DirectoryDamage {
+        locked(&self.damage).clone()
+    }
+
+    pub(crate) fn note_log_damage(&self, found: BTreeMap<String, String>) {
+        let known = &mut locked(&self.damage).log;
+        for (file, what) in found.iter().filter(|(file, _)| !known.contains_key(*file)) {
+            tracing::error!("rot: {file} is damaged {what}");
+            self.damaged_segments.fetch_add(1, Ordering::Relaxed);
+        }
+        let ended = known.keys().filter(|file| !found.contains_key(*file)).count();
+        self.repaired_segments.fetch_add(ended as u64, Ordering::Relaxed);
+        *known = found;
+    }
+
+    pub(crate) fn note_other_damage(&self, found: &DirectoryDamage) {
+        let mut known = locked(&self.damage);
+        *known = DirectoryDamage { log: std::mem::take(&mut known.log), ..found.clone() };
+    }
+
+    /// Blocks until the log thread has done `chore`.
+    pub(crate) fn ask_log_thread(&self, chore: LogChore) -> anyhow::Result<()> {
+        let (sender, done) = mpsc::channel();
+        locked(&self.chores).push((chore, sender));
+        Ok(done.recv()??)
+    }
+
+    pub(super) fn take_chore(&self) -> Option<AskedChore> {
+        locked(&self.chores).pop()
     }
 }
 

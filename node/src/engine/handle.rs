@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorate_datadir::durable_file::write_durably;
 use quorate_member::slowness::TIMEOUT_EXTENSION_US_MAX;
 use quorate_member::{MemberInput, ReadLevel, ReplicationDemand, ReplicationReport, encode_proposal};
 use quorate_raft::RoleName;
@@ -97,7 +96,7 @@ impl Handle {
 
     /// The number of snapshot chunks that this process has received.
     pub(crate) fn snapshot_chunks(&self) -> u64 {
-        self.shared.snapshots.chunks_taken()
+        self.shared.files.snapshots.chunks_taken()
     }
 
     /// The results of the consistency checks that this member ran while it was the leader.
@@ -343,8 +342,8 @@ impl Handle {
     /// clients.
     pub async fn activate(&self) -> Result<(), CallError> {
         if !self.status().is_activated {
-            let file = self.shared.activated.clone();
-            let noted = tokio::task::spawn_blocking(move || write_durably(&file, b"activated\n"));
+            let file = self.shared.files.small.activated.clone();
+            let noted = tokio::task::spawn_blocking(move || file.write(b"activated\n"));
             let noted = noted.await.unwrap_or_else(|panic| Err(std::io::Error::other(panic)));
             noted.map_err(|error| CallError::NotNoted(error.to_string()))?;
         }

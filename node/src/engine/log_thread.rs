@@ -1,6 +1,5 @@
 //! The thread that writes and flushes the log. During each flush, the driver fills the next batch.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -14,14 +13,15 @@ use quorate_member::sizing::LogBytes;
 use quorate_raft::RoleName;
 use quorate_raft::types::{Record, Time, WriteSeq};
 
+use crate::engine::disk::LogChore;
 use crate::engine::shared::Shared;
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
 use crate::system::clock;
 
-/// After this long without a write, the thread seals the log's tail and does background work.
+/// After this long without a write, the thread does background work.
 const QUIET: Duration = Duration::from_millis(500);
-/// Idle work takes up to three flushes and delays a batch that arrives meanwhile. On a slow disk the thread therefore
+/// Idle work takes a flush and delays a batch that arrives meanwhile. On a slow disk the thread therefore
 /// waits for the duration of this many flushes, up to `QUIET_MAX`.
 const QUIET_FLUSHES: u64 = 8;
 const QUIET_MAX: Duration = Duration::from_secs(5);
@@ -48,12 +48,12 @@ fn fitting_count(records: &Batch, segment_bytes: u64) -> usize {
 /// Measures the volume, and publishes the result.
 fn measure<D: Disk>(log: &mut Log<D>, shared: &Shared) -> Result<(), LogError> {
     // The space of unfinished and replaced checkpoints will be free for the next one.
-    let transient_bytes = || shared.snapshots.retiring_bytes() + shared.checkpoints.written_bytes();
+    let transient_bytes = || shared.files.snapshots.retiring_bytes() + shared.checkpoints.written_bytes();
     let before = transient_bytes();
     let space = log.space()?;
     let is_low = space.is_low || shared.checkpoints.is_blocked(&shared.memory.sizing());
     shared.disk.note(VolumeSpace { is_low: is_low || shared.memory.lacks_inodes(), ..space });
-    if !shared.snapshots.is_receiving() {
+    if !shared.files.snapshots.is_receiving() {
         let volume = VolumeUse { retiring_bytes: transient_bytes().max(before), ..shared.disk.volume() };
         shared.disk.note_shortfall(volume.shortfall(shared.memory.full_checkpoint_bytes()));
     }
@@ -67,15 +67,12 @@ pub(crate) fn run<D: Disk>(
     batches: &Receiver<Batch>,
     inbox: &Inbox,
     shared: &Arc<Shared>,
-    data_dir: &Path,
     sizes_segments: bool,
 ) {
     let mut thread = LogThread {
         log,
         shared,
-        data_dir,
         sizes_segments,
-        is_sealed: true,
         quiet: QUIET,
         measured: Time(0),
         measured_segments: 0,
@@ -92,9 +89,7 @@ pub(crate) fn run<D: Disk>(
 struct LogThread<'a, D> {
     log: Log<D>,
     shared: &'a Arc<Shared>,
-    data_dir: &'a Path,
     sizes_segments: bool,
-    is_sealed: bool,
     /// How long the thread waits for a batch before it does idle work.
     quiet: Duration,
     measured: Time,
@@ -109,6 +104,7 @@ impl<D: Disk> LogThread<'_, D> {
         let (mut has_more_work, mut pending) = (true, Batch::new());
         loop {
             if pending.is_empty() {
+                self.do_chore()?;
                 let is_urgent = has_more_work && self.log.has_urgent_work();
                 match batches.recv_timeout(if is_urgent { Duration::ZERO } else { self.quiet }) {
                     Ok(batch) => pending = batch,
@@ -116,7 +112,7 @@ impl<D: Disk> LogThread<'_, D> {
                         has_more_work = self.rest()?;
                         continue;
                     }
-                    Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                    Err(RecvTimeoutError::Disconnected) => return self.log.seal_tail(),
                 }
             }
             has_more_work = false;
@@ -129,7 +125,7 @@ impl<D: Disk> LogThread<'_, D> {
             let later = pending.split_off(fitting_count(&pending, self.shared.disk.volume().segment_bytes));
             let batch = std::mem::replace(&mut pending, later);
             let upto = batch.last().expect("the driver never submits an empty batch").0;
-            if !self.append(&batch)? {
+            if !self.append(&batch)? || !self.shared.files.ends.log.publish(self.log.durable_end()) {
                 return Ok(());
             }
             inbox.post(MemberInput::Written { upto });
@@ -137,6 +133,24 @@ impl<D: Disk> LogThread<'_, D> {
             self.log.prepare_next_segment()?;
             self.measure_if_due()?;
         }
+    }
+
+    /// Takes a step that the repair of a damaged file has asked for. It fails only if the log has stopped.
+    fn do_chore(&mut self) -> Result<(), LogError> {
+        let Some((chore, sender)) = self.shared.disk.take_chore() else { return Ok(()) };
+        // A missing file must stop the member, and not be replaced in a directory that is being removed.
+        self.log.check_files()?;
+        let done = match chore {
+            LogChore::ReplaceMeta => self.log.replace_meta(),
+            LogChore::FinishSegment(segment) => self.log.finish_segment(segment),
+            LogChore::DiscardCovered(checkpoint) => self.log.discard_covered(&checkpoint),
+        };
+        if self.log.is_stopped() {
+            return done;
+        }
+        let _ = self.shared.files.ends.log.publish(self.log.durable_end());
+        let _ = sender.send(done);
+        Ok(())
     }
 
     /// Whether a follower must delay these entries, so that its log stays within its shares. The leader then stops
@@ -153,13 +167,8 @@ impl<D: Disk> LogThread<'_, D> {
             && !shared.is_ending()
     }
 
-    /// Idle work: seals the tail, removes or preallocates segments, and measures free space. Returns whether more work
-    /// remains.
+    /// Idle work: removes or preallocates segments, and measures free space. Returns whether more work remains.
     fn rest(&mut self) -> Result<bool, LogError> {
-        if !self.is_sealed {
-            self.log.seal_tail()?;
-            self.is_sealed = true;
-        }
         let has_more_work = self.log.do_background_work()?;
         self.measure().map(|()| has_more_work)
     }
@@ -184,9 +193,9 @@ impl<D: Disk> LogThread<'_, D> {
         }
         measure(&mut self.log, self.shared)?;
         if wanted_bytes == 0 && self.shared.disk.free_bytes() >= 2 * durable_file::RESERVE_FILE_BYTES {
-            durable_file::reserve_space(self.data_dir);
+            durable_file::reserve_space(&self.shared.files.dir);
         }
-        let reserve_bytes = durable_file::checkpoint_reserve_bytes(self.data_dir);
+        let reserve_bytes = durable_file::checkpoint_reserve_bytes(&self.shared.files.dir);
         self.shared.disk.checkpoint_reserve_bytes.store(reserve_bytes, Ordering::Relaxed);
         Ok(())
     }
@@ -240,7 +249,6 @@ impl<D: Disk> LogThread<'_, D> {
             self.shared.stages.note_flushed(last.index, start, start.after(took_us));
         }
         self.quiet = Duration::from_micros(took_us * QUIET_FLUSHES).clamp(QUIET, QUIET_MAX);
-        self.is_sealed = false;
         Ok(true)
     }
 }

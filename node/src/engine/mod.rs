@@ -12,7 +12,6 @@ pub mod handle;
 pub(crate) mod journal;
 pub(crate) mod leader_watch;
 pub(crate) mod log_thread;
-pub(crate) mod repair;
 mod shared;
 pub(crate) mod stages;
 pub(crate) mod status;
@@ -21,3 +20,6 @@ mod tests;
 pub(crate) mod timeline;
 mod transaction_notices;
 pub(crate) mod waiters;
+
+#[cfg(test)]
+pub(crate) use shared::empty_files;

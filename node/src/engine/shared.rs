@@ -1,12 +1,11 @@
 //! State shared between the driver, the log and apply threads, and the services.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use quorate_datadir::checkpoints::Snapshots;
+use quorate_datadir::files::MemberFiles;
 use quorate_member::{CallError, ReplicationReport, RequestTimeouts};
 use quorate_state::{Applied, StateReader};
 use tokio::sync::broadcast;
@@ -33,8 +32,6 @@ pub(crate) type Shared = Opaque<SharedParts>;
 #[derive(Debug)]
 pub(crate) struct SharedParts {
     pub identity: Identity,
-    /// The marker file which records that this member is activated and may serve clients.
-    pub activated: PathBuf,
     /// Reads the newest state.
     pub state: StateReader,
     pub status: ArcSwap<NodeStatus>,
@@ -75,7 +72,7 @@ pub(crate) struct SharedParts {
     pub current_at_us: AtomicU64,
     /// The time until which former peers can object to this member's data directory.
     pub objections_until_us: u64,
-    pub snapshots: Arc<Snapshots>,
+    pub files: Arc<MemberFiles>,
     pub check_results: CheckResults,
     pub key_changes: KeyChanges,
     pub journal: SharedJournal,
@@ -124,7 +121,6 @@ impl Shared {
         let (member_id, state) = (node.id(), quorate_state::StateWriter::new(quorate_state::Machine::new()).reader());
         Opaque::new(SharedParts {
             identity: Identity { cluster_id: 1, member_id, incarnation: 1, generation: 1, name: String::new() },
-            activated: volume.join("activated"),
             state,
             status: ArcSwap::from_pointee(status),
             leader: LeaderWatch::without_leader(crate::system::clock::now()),
@@ -151,7 +147,7 @@ impl Shared {
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),
             objections_until_us: 0,
-            snapshots: Snapshots::open(volume.join("shared")).expect("an empty volume").snapshots,
+            files: empty_files(volume),
             check_results: CheckResults::default(),
             key_changes: KeyChanges::default(),
             journal: SharedJournal::default(),
@@ -168,4 +164,11 @@ impl Shared {
         }
         Ok(reading)
     }
+}
+
+#[cfg(test)]
+pub(crate) fn empty_files(volume: &std::path::Path) -> Arc<MemberFiles> {
+    let dir = quorate_log::DiskPath::real(volume);
+    let opened = quorate_datadir::checkpoints::Snapshots::open(dir.join("shared")).expect("an empty volume");
+    Arc::new(MemberFiles::new(dir, quorate_log::DirectoryOwner::default(), opened.snapshots))
 }

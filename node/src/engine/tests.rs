@@ -36,7 +36,7 @@ fn applier_and_burst(dir: &Path) -> (Applier, Vec<Entry>, Receiver<Checkpoint>) 
     let burst = (1..=last).map(|index| Entry { term: 1, index, payload: Payload::Data(data.clone()) }).collect();
 
     let (sender, checkpoints) = mpsc::channel();
-    (Applier::new(&meta, inbox::channel().0, shared, sender, 1_000_000, dir.to_owned()), burst, checkpoints)
+    (Applier::new(&meta, inbox::channel().0, shared, sender, 1_000_000), burst, checkpoints)
 }
 
 #[test]

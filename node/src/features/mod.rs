@@ -3,6 +3,7 @@
 
 pub mod compaction;
 pub(crate) mod consistency_check;
+pub(crate) mod disk_check;
 pub(crate) mod founding;
 pub(crate) mod leases;
 pub(crate) mod load;

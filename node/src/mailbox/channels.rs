@@ -170,8 +170,8 @@ pub(crate) enum ApplyInput {
     CheckpointDone {
         has_failed: bool,
     },
-    /// The last checkpoint can no longer be read, and must be written again.
-    CheckpointDamaged,
+    /// Files of the member are damaged, and a checkpoint can replace them.
+    CheckpointNeeded,
 }
 
 /// The events of one revision, in order.

@@ -7,14 +7,15 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use quorate_backup::{BackupExtension, BackupFile, PendingChecksum, directory, lease_warning, users_warning};
-use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, Snapshots};
+use quorate_datadir::checkpoints::{Checkpoint, Snapshots};
 use quorate_datadir::durable_file::write_durably;
 use quorate_datadir::etcd::{self, EtcdFiles};
 use quorate_datadir::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS};
 use quorate_datadir::loss::DataLoss;
+use quorate_datadir::small_files::SmallFiles;
 use quorate_datadir::survivor::Survivor;
 use quorate_datadir::versions;
-use quorate_log::{DirectoryOwner, Log, Options, RealDisk};
+use quorate_log::{DirectoryOwner, DiskDirectory, DiskPath, Log, Options};
 use quorate_raft::types::{ConfigId, MemberId, Membership, Recovered, SnapshotMeta, Term};
 use quorate_register::{DurableCopy, Epoch, EpochRequest, RegisterOwner, RegisterRequest, Reply, Stamped, Tag};
 use quorate_state::restore::{SourceLabel, unconfirm_participants, unconfirmed_warning};
@@ -56,7 +57,8 @@ impl SeedState {
     /// Reads a backup file, a directory of backups, the output of etcdutl, or a stopped member's data directory.
     pub(crate) fn read(path: &Path, loss: DataLoss, skips_checksum: bool, options: SeedOptions) -> Result<SeedState> {
         let database = etcd::database(path);
-        let etcd_files = if database.exists() { EtcdFiles::find(path)? } else { EtcdFiles::None };
+        let etcd_files =
+            if DiskPath::real(&database).stat().is_ok() { EtcdFiles::find(path)? } else { EtcdFiles::None };
         match (Survivor::is_at(path), etcd_files) {
             (true, EtcdFiles::None) => return SeedState::of_survivor(&Survivor::read_with(path, loss)?, path, options),
             (false, EtcdFiles::None) => {}
@@ -78,7 +80,8 @@ impl SeedState {
             ),
         }
         let resolved = directory::resolve(path)?;
-        let read = |file| SeedState::of_backup(&file, resolved.display().to_string(), path.is_dir(), options);
+        let is_dir = DiskPath::real(path).stat().is_ok_and(|found| found.is_dir);
+        let read = |file| SeedState::of_backup(&file, resolved.display().to_string(), is_dir, options);
         if skips_checksum {
             read(BackupFile::open(&resolved, true)?)
         } else {
@@ -144,14 +147,14 @@ impl SeedState {
 
     /// Writes the member's files into an empty directory. They are durable on return. If this fails, the caller
     /// must discard the directory, because it may hold the contents of a damaged backup.
-    pub(crate) fn write(mut self, dir: &Path, member: SeedMember, options: Options) -> Result<()> {
+    pub(crate) fn write(mut self, dir: &DiskPath, member: SeedMember, options: Options) -> Result<()> {
         let checksum = std::mem::take(&mut self.checksum);
         let written = self.write_files(dir, member, options);
         checksum.wait()?;
         written
     }
 
-    fn write_files(mut self, dir: &Path, member: SeedMember, options: Options) -> Result<()> {
+    fn write_files(mut self, dir: &DiskPath, member: SeedMember, options: Options) -> Result<()> {
         let SeedMember { cluster_id, id, config } = member;
         let overview = self.machine.overview();
         let (term, incarnation) = (overview.applied_term(), overview.catalog().incarnation());
@@ -168,19 +171,13 @@ impl SeedState {
 
         let first = SnapshotMeta { index: 0, term: 0, config, config_at: ConfigId { incarnation, term: 0, index: 0 } };
         let meta = SnapshotMeta { index, term, ..first.clone() };
-        let checkpoint = Checkpoint {
-            meta: meta.clone(),
-            view: self.machine.view(),
-            since: None,
-            changes: Vec::new(),
-            pace: CheckpointPace::default(),
-        };
+        let checkpoint = Checkpoint::full(meta.clone(), self.machine.view());
         Snapshots::open(dir.join(CHECKPOINTS))?.snapshots.write(checkpoint)?;
         let owner = DirectoryOwner { cluster_id, member_id: id.0, incarnation };
-        let mut log = Log::create(RealDisk::open_dir(&dir.join(LOG))?, options, owner, first)?;
+        let mut log = Log::create(DiskDirectory::open_dir(&dir.join(LOG))?, options, owner, first)?;
         // Record the checkpoint in the log, so that a member whose checkpoint is lost stops instead of starting empty.
         log.adopt_checkpoint(&mut Recovered::default(), &meta)?;
-        Ok(versions::keep(dir, self.machine.cluster_version())?)
+        Ok(versions::keep(&SmallFiles::of(dir).cluster_version, self.machine.cluster_version())?)
     }
 }
 
@@ -193,8 +190,13 @@ fn required_version(extension: &BackupExtension) -> Result<ClusterVersion> {
 
 /// Writes the registers. The counter in each register's version tag starts at the incarnation number, which is higher
 /// than every counter from before the restore.
-fn write_registers(dir: &Path, owner: RegisterOwner, registers: BTreeMap<Bytes, Bytes>, counter: u64) -> Result<()> {
-    let mut durable_copy = DurableCopy::open(RealDisk::open_dir(&dir.join(REGISTERS))?, owner, u64::MAX, true)?;
+fn write_registers(
+    dir: &DiskPath,
+    owner: RegisterOwner,
+    registers: BTreeMap<Bytes, Bytes>,
+    counter: u64,
+) -> Result<()> {
+    let mut durable_copy = DurableCopy::open(DiskDirectory::open_dir(&dir.join(REGISTERS))?, owner, u64::MAX, true)?;
     let (epoch, tag) = (Arc::new(Epoch::default()), Tag { counter, nonce: 0 });
     let questions =
         registers.into_iter().map(|(key, value)| RegisterRequest::Store { key, stamped: Stamped { tag, value } });
@@ -228,7 +230,8 @@ mod tests {
         let state = SeedState::read(file.path(), DataLoss::from_flag(false), false, options).unwrap();
         let config = Membership { voters: [MemberId(1)].into(), ..Membership::default() };
         let member = SeedMember { cluster_id: 1, id: MemberId(1), config };
-        let error = swap::replace(dir.path(), |staging| state.write(staging, member, Options::new(1))).unwrap_err();
+        let error =
+            swap::replace(&DiskPath::real(&dir), |staging| state.write(staging, member, Options::new(1))).unwrap_err();
         assert!(matches!(error.downcast_ref(), Some(BackupError::Changed)), "{error:#}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }

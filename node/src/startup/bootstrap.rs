@@ -1,39 +1,25 @@
-//! Determines the member's identity: from its data directory, by bootstrapping a cluster, or by joining one.
+//! Determines the identity of a new member, by bootstrapping a cluster or by joining one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_datadir::halted;
-use quorate_log::{DirectoryOwner, Log, LogError, Options, RealDisk};
-use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership, Recovered, SnapshotMeta};
+use quorate_datadir::start::{self, OpenedDirectory};
+use quorate_log::{DirectoryOwner, Options};
+use quorate_raft::types::{MemberId, MemberInfo, Membership};
 use quorate_state::history::FIRST_INCARNATION;
 use tokio::sync::watch;
 
 use super::remedies;
 use crate::config::args::{Args, ClusterState, TOKEN_DEFAULT};
 use crate::config::urls::{parse_cluster, share_an_address};
-use crate::engine::repair;
 use crate::hash;
 use crate::tls::ListenerGroup;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 
 const JOIN_PAUSE: Duration = Duration::from_millis(500);
-/// The first delay before retrying a failed read of the log. It doubles up to the maximum.
-const READ_PAUSE: Duration = Duration::from_millis(100);
-const READ_PAUSE_MAX: Duration = Duration::from_millis(1_600);
-
-/// An opened data directory.
-pub(crate) struct OpenedDirectory {
-    pub log: Log<RealDisk>,
-    pub recovered: Recovered,
-    pub identity: DirectoryOwner,
-    pub generation: u64,
-    /// The membership that a bootstrapping or joining member uses until its log contains a configuration.
-    pub known: Membership,
-}
 
 fn sorted(urls: &[String]) -> Vec<&str> {
     let set: BTreeSet<&str> = urls.iter().map(String::as_str).collect();
@@ -119,102 +105,14 @@ async fn own_urls(args: &Args, members: &BTreeMap<String, Vec<String>>) -> Vec<S
     }
 }
 
-/// Repairs and opens a damaged log. If the repair fails, nothing is changed and the error describes the loss.
-async fn repair_damage(
+/// Bootstraps or joins a cluster, and also returns the membership that the member uses until its log has one. A new
+/// directory cannot join a cluster that knows that its member has run before. In that case, the reason is sent on `lost`.
+pub(super) async fn create(
     args: &Args,
     peer_tls: &ListenerGroup,
-    dir: &Path,
-    options: Options,
-    engine: Option<&SnapshotMeta>,
-    found: LogError,
-) -> Result<OpenedDirectory> {
-    // Collect the snapshot positions at which the damaged log may start, for the repair to try. They include the
-    // checkpoint's position and the position of the initial configuration.
-    let mut hints: Vec<SnapshotMeta> = engine.into_iter().cloned().collect();
-    if let Ok((_, _, config)) = initial_identity(args) {
-        let config_at = ConfigId { incarnation: FIRST_INCARNATION, term: 0, index: 0 };
-        hints.push(SnapshotMeta { index: 0, term: 0, config, config_at });
-    }
-    hints.push(SnapshotMeta {
-        config_at: ConfigId { incarnation: FIRST_INCARNATION, term: 0, index: 0 },
-        ..SnapshotMeta::default()
-    });
-    let own = &args.initial_advertise_peer_urls;
-    let named = parse_cluster(&args.initial_cluster)?.into_values();
-    let held = hints.iter().flat_map(|meta| meta.config.members.values().map(|info| info.peer_urls.clone()));
-    // Also try the join URLs, because all initial members may have been replaced.
-    let joined = std::iter::once(args.join_urls.clone());
-    let urls: BTreeSet<String> = named.chain(held).chain(joined).flatten().filter(|url| !own.contains(url)).collect();
-    let urls: Vec<String> = urls.into_iter().collect();
-    let disk = repair::at_start(lock(dir)?, &options, hints, peer_tls, &urls, token_hash(args), found).await?;
-    let (log, recovered) = Log::open(disk, options, None).map_err(repair::mark_if_permanent)?;
-    Ok(opened(log, recovered, Membership::default()))
-}
-
-/// Opens the log. If there is no log, first bootstraps or joins a cluster. A member without a log cannot join a cluster
-/// that knows it has run before. In that case, the reason is sent on `lost`.
-pub(crate) async fn open(
-    args: &Args,
-    peer_tls: &ListenerGroup,
-    boot_nonce: u64,
-    engine: Option<&SnapshotMeta>,
-    lost: &watch::Sender<String>,
-) -> Result<OpenedDirectory> {
-    let dir = repair::log_dir(&args.data_dir);
-    let options = args.log_options(boot_nonce);
-    match read(&dir, options).await? {
-        Ok((log, recovered)) => Ok(opened(log, recovered, Membership::default())),
-        Err(LogError::Missing) => create(args, peer_tls, &dir, options, lost).await,
-        Err(error) if repair::is_damage(&error) => repair_damage(args, peer_tls, &dir, options, engine, error)
-            .await
-            .with_context(|| format!("cannot open the log in {}", dir.display())),
-        Err(error) => {
-            Err(repair::mark_if_permanent(error)).with_context(|| format!("cannot open the log in {}", dir.display()))
-        }
-    }
-}
-
-/// Opens the log, and retries after read errors. Such errors may be temporary, and retrying is safe before the log is
-/// in use.
-async fn read(dir: &Path, options: Options) -> Result<Result<(Log<RealDisk>, Recovered), LogError>> {
-    let mut pause = READ_PAUSE;
-    loop {
-        let at = dir.to_owned();
-        let opened = tokio::task::spawn_blocking(move || Ok(Log::open(lock(&at)?, options, None)));
-        let opened: Result<_> = opened.await?;
-        match opened? {
-            Err(error) if error.is_of_reading() && pause <= READ_PAUSE_MAX => {
-                tracing::warn!("the log cannot be read, trying again: {:#}", anyhow::Error::from(error));
-                tokio::time::sleep(pause).await;
-                pause *= 2;
-            }
-            opened => return Ok(opened),
-        }
-    }
-}
-
-fn lock(dir: &Path) -> Result<RealDisk> {
-    RealDisk::open_dir(dir).with_context(|| {
-        format!(
-            "cannot use {}: another process may hold it, its permissions may be wrong, or its file system may have no locks, as \
-             on some NFS servers: use a local file system",
-            dir.display()
-        )
-    })
-}
-
-fn opened(log: Log<RealDisk>, recovered: Recovered, known: Membership) -> OpenedDirectory {
-    let (identity, generation) = (log.identity(), log.generation());
-    OpenedDirectory { log, recovered, identity, generation, known }
-}
-
-async fn create(
-    args: &Args,
-    peer_tls: &ListenerGroup,
-    dir: &Path,
     options: Options,
     lost: &watch::Sender<String>,
-) -> Result<OpenedDirectory> {
+) -> Result<(OpenedDirectory, Membership)> {
     let (identity, config, known) = match args.initial_cluster_state {
         ClusterState::New => {
             let (member, cluster_id, config) = initial_identity(args)?;
@@ -235,21 +133,7 @@ async fn create(
             (identity, Membership::default(), known)
         }
     };
-    let (log, recovered) = create_log(dir, options, identity, config)?;
-    Ok(opened(log, recovered, known))
-}
-
-pub(super) fn create_log(
-    dir: &Path,
-    options: Options,
-    identity: DirectoryOwner,
-    config: Membership,
-) -> Result<(Log<RealDisk>, Recovered)> {
-    let config_at = ConfigId { incarnation: identity.incarnation, term: 0, index: 0 };
-    let bootstrap = SnapshotMeta { index: 0, term: 0, config, config_at };
-    let log = Log::create(lock(dir)?, options, identity, bootstrap.clone())
-        .with_context(|| format!("cannot create a log in {}", dir.display()))?;
-    Ok((log, Recovered { snapshot: bootstrap, incarnation: identity.incarnation, ..Recovered::default() }))
+    Ok((start::create(&args.dir(), options, identity, config)?, known))
 }
 
 /// Polls the other members until one has this member in its committed configuration.
@@ -268,7 +152,7 @@ pub(super) async fn join(
         );
     }
     let hello = Hello::anonymous(ConnectionPurpose::Members, token_hash(args));
-    let mut lost_ids = halted::lost_ids(&args.data_dir)?;
+    let mut lost_ids = halted::lost_ids(&args.dir())?;
     let mut last_logged = String::new();
     loop {
         let (mut why, mut is_lost) = (String::new(), false);
@@ -283,7 +167,7 @@ pub(super) async fn join(
                     {
                         // The next member to answer may not have met this one.
                         if lost_ids.insert(*member) {
-                            halted::write_lost_ids(&args.data_dir, &lost_ids)?;
+                            halted::write_lost_ids(&args.dir(), &lost_ids)?;
                         }
                         why = format!(
                             "member {member} with a peer URL of {urls:?} has run before, and its data directory is not \
@@ -354,7 +238,7 @@ mod tests {
 
     /// Bootstraps a single member, with `named` as its URL in `--initial-cluster` and `announced` as its advertised
     /// URL.
-    async fn first_start(dir: &Path, named: &str, announced: &str) -> Result<OpenedDirectory> {
+    async fn first_start(dir: &std::path::Path, named: &str, announced: &str) -> Result<()> {
         let args = Args::parse_from([
             "quorate-node",
             "--name=a",
@@ -363,7 +247,9 @@ mod tests {
             &format!("--initial-cluster=a={named}"),
             &format!("--initial-advertise-peer-urls={announced}"),
         ]);
-        open(&args, &ListenerGroup::plain(Role::Peer), 1, None, &watch::Sender::new(String::new())).await
+        create(&args, &ListenerGroup::plain(Role::Peer), args.log_options(1), &watch::Sender::new(String::new()))
+            .await
+            .map(drop)
     }
 
     #[tokio::test]
@@ -371,8 +257,7 @@ mod tests {
         let unknown = format!("{:#}", initial_identity(&args("d", "http://h:1")).expect_err("invalid"));
         assert!(unknown.contains("no member named \"d\""), "{unknown}");
         let dir = tempfile::tempdir().expect("a directory");
-        let elsewhere =
-            first_start(dir.path(), "http://127.0.0.1:1", "http://127.0.0.1:9").await.err().expect("refused");
+        let elsewhere = first_start(dir.path(), "http://127.0.0.1:1", "http://127.0.0.1:9").await.expect_err("refused");
         assert!(format!("{elsewhere:#}").contains("--initial-advertise-peer-urls"), "{elsewhere:#}");
     }
 

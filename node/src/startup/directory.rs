@@ -1,117 +1,120 @@
 //! Opens the data directory of a starting member, or reports why the member must not serve from it.
 
-use std::fs::File;
-
-use anyhow::{Context, Result, bail};
-use quorate_datadir::checkpoints::{self, Snapshots, Unreadable};
+use anyhow::{Context, Result};
 use quorate_datadir::halted::HaltRecord;
-use quorate_datadir::{durable_file, layout, versions};
-use quorate_raft::types::SnapshotMeta;
-use quorate_state::ClusterVersion;
+use quorate_datadir::layout;
+use quorate_datadir::start::{self, DirectoryState, IntactDirectory, OpenedDirectory, PermanentLoss};
+use quorate_log::OpenFile;
+use quorate_raft::types::{MemberId, Membership};
+use quorate_state::Machine;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 
-use super::bootstrap::{self, OpenedDirectory};
+use super::repair::StartRepair;
 use super::shutdown::Interrupts;
-use super::{AllListeners, placement, remedies, restore};
+use super::{AllListeners, bootstrap, permissions, placement, remedies, restore};
 use crate::api;
 use crate::config::args::Args;
-use crate::engine::repair;
 use crate::tls::Tls;
+use crate::transport::DamagedMember;
+
+/// A start needs at most two repairs, one of the log and one of the checkpoint, unless the disk keeps failing.
+const REPAIRS_MAX: u32 = 3;
 
 /// Creates and locks the data directory. It stays locked until the result is dropped.
-pub(super) fn take(args: &Args) -> Result<File> {
-    durable_file::keep_private(&args.data_dir)
+pub(super) fn take(args: &Args) -> Result<OpenFile> {
+    permissions::keep_private(&args.data_dir)
         .with_context(|| format!("--data-dir {}: cannot use it", args.data_dir.display()))?;
-    durable_file::reserve_space(&args.data_dir);
     if args.is_named_etcd {
-        layout::exclude_etcd(&args.data_dir);
+        layout::exclude_etcd(&args.dir());
     }
     restore::lock_and_resume(args)
 }
 
-/// Loads the newest checkpoint, unless its cluster version is newer than this program supports.
-pub(super) async fn load_checkpoint(args: &Args) -> Result<checkpoints::Opened> {
-    let check =
-        |agreed: Option<ClusterVersion>| agreed.and_then(versions::why_too_old).map_or(Ok(()), |why| bail!(why));
-    check(versions::kept(&args.data_dir).context("cannot read the cluster version file")?)?;
-    let data_dir = args.data_dir.clone();
-    let found = tokio::task::spawn_blocking(move || Snapshots::open_for_member(&data_dir)).await??;
-    check(found.loaded.as_ref().map(|(_, machine)| machine.cluster_version()))?;
-    Ok(found)
+pub(super) struct DirectoryOpener<'a> {
+    pub args: &'a Args,
+    pub tls: &'a Tls,
+    pub options: &'a api::Options,
+    pub boot_nonce: u64,
 }
 
-/// Opens the log, or bootstraps or joins a cluster. Returns `None` after a stop signal. If the member was permanently
-/// halted, the process keeps running and reports the reason.
-pub(super) async fn recover(
-    args: &Args,
-    tls: &Tls,
-    listeners: &mut AllListeners,
-    boot_nonce: u64,
-    found: &checkpoints::Opened,
-    interrupts: &mut Interrupts,
-) -> Result<Option<(OpenedDirectory, SnapshotMeta)>> {
-    let engine = found.loaded.as_ref().map(|(meta, _)| meta);
-    let (lost, fault_text) = tokio::sync::watch::channel(String::new());
-    let _faults = api::FaultAdmin::serve(&args.name, &fault_text, &listeners.api.admin, &tls.admin)?;
-    let opening = async {
-        let mut opened = bootstrap::open(args, &tls.peer, boot_nonce, engine, &lost).await?;
-        let at_start = adopt(args, &mut opened, engine, &found.unreadable)?;
-        placement::check_owner(args, &opened)?;
-        Ok((opened, at_start))
-    };
-    let recovered = interrupts.unless_stopped(opening).await;
-    let halt = match &recovered {
-        Ok(None) => return Ok(None),
-        Ok(Some(_)) => HaltRecord::read(&args.data_dir)?,
-        Err(error) if error.is::<repair::PermanentLoss>() => Some(HaltRecord::new(format!("{error:#}"))),
-        Err(_) => None,
-    };
-    let Some(halt) = halt else { return recovered };
-    let remedy = remedies::replace(args);
-    tracing::error!("{halt}. {remedy}");
-    lost.send_replace(format!("{}. {remedy}", halt.why));
-    // Close the ports that nothing will serve, so that clients turn to another member at once, and probes do not hang.
-    listeners.api.client.clear();
-    listeners.api.metrics.clear();
-    listeners.peer.clear();
-    interrupts.next().await;
-    Ok(None)
-}
-
-/// Reconciles the log with the checkpoint, and returns the log position at which the member starts.
-fn adopt(
-    args: &Args,
-    opened: &mut bootstrap::OpenedDirectory,
-    engine: Option<&SnapshotMeta>,
-    unreadable: &[Unreadable],
-) -> Result<SnapshotMeta> {
-    let mark = opened.recovered.snapshot.clone();
-    // If the log was truncated up to a checkpoint that cannot be read at the moment, fail without reporting permanent
-    // data loss. That checkpoint may be intact.
-    let hidden = unreadable.iter().find(|run| run.may_pass);
-    if let Some(Unreadable { path, error, .. }) = hidden
-        && engine.map_or(0, |meta| meta.index) < mark.index
-    {
-        bail!(
-            "the log starts after index {}, and the checkpoint up to that index cannot be read: {}: {error:#}; nothing was changed: \
-             check the disk and start this member again",
-            mark.index,
-            path.display()
-        );
+impl DirectoryOpener<'_> {
+    /// Opens the directory, or bootstraps or joins a cluster. Also returns the membership that a new member uses until its
+    /// log has one. Returns `None` after a stop signal. If the member was permanently halted, the process keeps running
+    /// and reports the reason.
+    pub(super) async fn run(
+        &self,
+        listeners: &mut AllListeners,
+        interrupts: &mut Interrupts,
+    ) -> Result<Option<(OpenedDirectory, Membership)>> {
+        let (args, (fault, fault_text)) = (self.args, watch::channel(String::new()));
+        let _faults = api::FaultAdmin::serve(&args.name, &fault_text, &listeners.api.admin, &self.tls.admin)?;
+        let damaged = DamagedMember::new(args.dir(), &self.tls.peer, fault_text);
+        // Let a stop signal interrupt this, because the checkpoint may be gigabytes or the disk may hang.
+        let halt = match interrupts.unless_stopped(self.open(listeners, &damaged, &fault)).await {
+            Err(error) if error.is::<PermanentLoss>() => HaltRecord::new(format!("{error:#}")),
+            Err(error) => {
+                // The data of such a member is outdated, so it has nothing to give to its peers.
+                listeners.peer.clear();
+                error.downcast::<HaltRecord>()?
+            }
+            opened => return opened,
+        };
+        let remedy = remedies::replace(args);
+        tracing::error!("{halt}. {remedy}");
+        fault.send_replace(format!("{}. {remedy}", halt.why));
+        // Close the ports that nothing will serve, so that clients turn to another member at once, and probes do not hang.
+        listeners.api.client.clear();
+        listeners.api.metrics.clear();
+        damaged.serve_during(&listeners.peer, interrupts.next()).await;
+        Ok(None)
     }
-    match engine {
-        Some(meta) => {
-            opened.log.adopt_checkpoint(&mut opened.recovered, meta).map_err(repair::mark_if_permanent)?;
-            Ok(meta.clone())
+
+    async fn open(
+        &self,
+        listeners: &AllListeners,
+        damaged: &DamagedMember<'_>,
+        fault: &watch::Sender<String>,
+    ) -> Result<(OpenedDirectory, Membership)> {
+        let (args, options) = (self.args, self.args.log_options(self.boot_nonce));
+        let (repair, mut repairs) = (StartRepair { args, peer_tls: &self.tls.peer, fault }, 0);
+        loop {
+            let dir = args.dir();
+            match spawn_blocking(move || start::examine(&dir, options)).await?? {
+                DirectoryState::New => {
+                    self.options.authenticator.check_flags(Machine::new().catalog().auth())?;
+                    return bootstrap::create(args, &self.tls.peer, options, fault).await;
+                }
+                DirectoryState::Intact(intact) => {
+                    self.check_flags(&intact).await?;
+                    return Ok((spawn_blocking(|| intact.open()).await??, Membership::default()));
+                }
+                DirectoryState::DamagedLog { error, .. } if repairs == REPAIRS_MAX => {
+                    return Err(start::mark_if_permanent(error).context(start::cannot_open(&args.dir())));
+                }
+                DirectoryState::LostCheckpoint(lost) if repairs == REPAIRS_MAX => return Err(lost.error),
+                DirectoryState::DamagedLog { error, checkpoint } => {
+                    let repaired = damaged
+                        .serve_during(&listeners.peer, repair.log(options, checkpoint.map(|meta| *meta), error))
+                        .await;
+                    repaired.context(start::cannot_open(&args.dir()))?;
+                }
+                DirectoryState::LostCheckpoint(lost) => {
+                    damaged.serve_during(&listeners.peer, repair.checkpoint(*lost)).await?
+                }
+            }
+            fault.send_replace(String::new());
+            repairs += 1;
         }
-        None if mark.index > 0 => {
-            let dir = args.data_dir.join(layout::CHECKPOINTS);
-            let what = format!(
-                "the log starts after index {}, but no checkpoint can be read in {}",
-                mark.index,
-                dir.display()
-            );
-            Err(anyhow::Error::new(repair::PermanentLoss).context(what))
-        }
-        None => Ok(mark),
+    }
+
+    /// Fails if the flags do not suit the stored data.
+    async fn check_flags(&self, intact: &IntactDirectory) -> Result<()> {
+        let (own, recovered, empty) = (MemberId(intact.files.owner.member_id), intact.log.recovered(), Machine::new());
+        placement::check_owner(self.args, own, recovered.newest_config())?;
+        self.tls.check_upgrade(&intact.files.small.cluster_version, own, recovered).await?;
+        let machine = intact.state.as_ref().map_or(&empty, |(_, machine)| machine);
+        self.options.authenticator.scan_log(&recovered.entries, machine.applied_index());
+        self.options.authenticator.check_flags(machine.catalog().auth())
     }
 }

@@ -1,8 +1,8 @@
 //! Decides what a member does with files of etcd in its data directory.
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use quorate_datadir::etcd::{self, EtcdFiles, EtcdutlOutput};
-use quorate_datadir::layout::{ETCD_MEMBER, has_log};
+use quorate_datadir::layout::{ETCD_MEMBER, trace_of_member};
 use quorate_datadir::swap;
 
 use crate::config::args::Args;
@@ -14,7 +14,7 @@ use crate::config::args::Args;
 pub(super) fn check(args: &Args) -> Result<Option<EtcdutlOutput>> {
     let dir = &args.data_dir;
     // The restore has already been committed, and completing it moves etcd's files aside.
-    if swap::is_interrupted(dir) {
+    if swap::is_interrupted(&args.dir()).with_context(|| format!("--data-dir {}: cannot use it", dir.display()))? {
         return Ok(None);
     }
     let files = EtcdFiles::find(dir)?;
@@ -24,12 +24,12 @@ pub(super) fn check(args: &Args) -> Result<Option<EtcdutlOutput>> {
     let has_other_source = args.restore_only || args.restore_from.as_ref().is_some_and(|source| !is_own_source(source));
     match files {
         EtcdFiles::None => Ok(None),
-        EtcdFiles::Restored(_) if has_log(dir)? => bail!(
+        EtcdFiles::Restored(_) if trace_of_member(&args.dir())?.is_some() => bail!(
             "--data-dir {shown} has both this member's data and a restored etcd snapshot in {member}, so nothing was \
              changed. To restore the snapshot, stop all members and move everything except {member} out of the directory. To keep \
              the current data, move {member} out instead"
         ),
-        EtcdFiles::Other | EtcdFiles::WithoutLog if has_log(dir)? => bail!(
+        EtcdFiles::Other | EtcdFiles::WithoutLog if trace_of_member(&args.dir())?.is_some() => bail!(
             "--data-dir {shown} has both this member's data and etcd's data in {member}, so nothing was changed. Either may be \
              newer. To keep this member's data, move {member} out of the directory. To use etcd's, see \
              docs/operate/migrating-from-etcd.md"

@@ -11,8 +11,10 @@ mod etcdutl;
 mod initialization;
 pub(crate) mod listen;
 mod logging;
+mod permissions;
 mod placement;
 mod remedies;
+mod repair;
 mod restore;
 mod shutdown;
 pub(crate) mod threads;
@@ -23,16 +25,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
-use quorate_datadir::checkpoints::Snapshots;
 use quorate_datadir::etcd::EtcdutlOutput;
+use quorate_datadir::start::OpenedDirectory;
 use quorate_datadir::vote_promise::VotePromise;
-use quorate_datadir::{layout, starts, versions};
+use quorate_datadir::{starts, versions};
 use quorate_member::objection::StartingPoint;
 use quorate_member::{BatchLimits, Member, MemberInput, MemberSettings, OWN_TOKENS, RequestTimeouts};
 use quorate_raft::settings::LeaseSettings;
 use quorate_raft::types::{MemberId, Recovered};
 use quorate_raft::{Node, Settings};
-use quorate_register::RegisterOwner;
 use quorate_state::{Machine, StateReader, StateWriter};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle as Runtime;
@@ -41,22 +42,23 @@ use crate::config::args::{Args, CATCHUP_ENTRIES_DEFAULT};
 use crate::engine::check_results::CheckResults;
 use crate::engine::checkpoint_progress::CheckpointProgress;
 use crate::engine::disk;
+use crate::engine::driver;
 use crate::engine::handle::{EVENT_BATCHES_BUFFERED, Handle, Identity, NodeStatus, Shared, SharedParts};
 use crate::engine::leader_watch::LeaderWatch;
 use crate::engine::stages::StageTimes;
 use crate::engine::status::KeyChanges;
 use crate::engine::waiters::Waiters;
-use crate::engine::{driver, repair};
+use crate::features::disk_check::DiskCheck;
 use crate::features::leases::LeaseService;
 use crate::features::load::LoadService;
 use crate::features::publish::publish;
-use crate::features::registers::{RegisterPaths, RegisterWorker, Registers};
+use crate::features::registers::{RegisterWorker, Registers};
 use crate::features::transactions::VoteHoldService;
 use crate::features::{compaction, consistency_check, wall_clock};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox;
 use crate::mailbox::inbox::Inbox;
-use crate::startup::bootstrap::OpenedDirectory;
+use crate::startup::directory::DirectoryOpener;
 use crate::startup::shutdown::Interrupts;
 use crate::startup::threads::Threads;
 use crate::system::clock;
@@ -82,43 +84,37 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let _lock = directory::take(&args)?;
     let prepared = Box::pin(restore_and_bind(&args, etcdutl_output, &mut interrupts)).await?;
     let Some((tls, mut listeners)) = prepared else { return Ok(()) };
-    // Let a stop signal interrupt the loading, which can take long because the checkpoint may be gigabytes or the disk
-    // may hang.
-    let Some(found) = interrupts.unless_stopped(directory::load_checkpoint(&args)).await? else { return Ok(()) };
     let boot_nonce = random()?;
-    let recovered = directory::recover(&args, &tls, &mut listeners, boot_nonce, &found, &mut interrupts).await?;
-    let Some((mut opened, at_start)) = recovered else { return Ok(()) };
-    tls.check_upgrade(&args.data_dir, MemberId(opened.identity.member_id), &opened.recovered).await?;
-    options.authenticator.scan_log(&opened.recovered.entries, at_start.index);
-    let snapshots = found.snapshots;
-    snapshots.tidy();
-    let has_checkpoint = found.loaded.is_some();
-    let state = StateWriter::new(found.loaded.map_or_else(Machine::new, |(_, machine)| machine));
-    snapshots.share_memory_with(state.reader());
-    options.authenticator.check_flags(state.reader().overview().catalog().auth())?;
+    let opener = DirectoryOpener { args: &args, tls: &tls, options: &options, boot_nonce };
+    let Some((mut opened, known)) = Box::pin(opener.run(&mut listeners, &mut interrupts)).await? else { return Ok(()) };
+    let promise = opened.promise_votes(args.election_timeout * 1_000)?;
+    let has_checkpoint = opened.state.is_some();
+    let (at_start, machine) =
+        opened.state.take().unwrap_or_else(|| (opened.recovered.snapshot.clone(), Machine::new()));
+    let state = StateWriter::new(machine);
+    opened.files.snapshots.share_memory_with(state.reader());
 
-    let starting_point = StartingPoint::of(MemberId(opened.identity.member_id), &opened.recovered);
+    let starting_point = StartingPoint::of(MemberId(opened.files.owner.member_id), &opened.recovered);
     // Only the Raft core may hold the entries, so that they are freed when it truncates its log.
     let recovered = Recovered { entries: std::mem::take(&mut opened.recovered.entries), ..opened.recovered.clone() };
     let volume = opened.log.space()?;
     let checkpoints = CheckpointProgress::at_start(&recovered.entries, at_start.index, volume.log_bytes);
     let origin = Origin { args: &args, opened: &opened, boot_nonce, starting_point };
-    let node = origin.node(recovered)?;
+    let node = origin.node(recovered, promise)?;
     let (inbox, inputs) = inbox::channel();
     let ending = Arc::new(());
-    let shared = Arc::new(origin.shared(&node, state.reader(), checkpoints, &snapshots, &ending)?);
+    let shared = Arc::new(origin.shared(&node, state.reader(), checkpoints, &ending)?);
     // A member that restarts on a full volume must refuse its first put.
     shared.disk.note(quorate_log::VolumeSpace { is_low: volume.is_low || shared.memory.lacks_inodes(), ..volume });
     let is_activated = shared.status.load().is_activated;
     let local = Arc::new(origin.local(&node, &inbox, &shared, &tls)?);
     let member = Member::new(node, state.reader(), origin.settings(&shared));
-    let scrubber = origin.scrubber(&inbox, &shared, &local, &peers_runtime);
     let mut peers = Peers::new(local.clone(), peers_runtime.clone());
-    peers.set_members(&opened.known);
+    peers.set_members(&known);
     let handle = Handle { shared: shared.clone(), inbox: inbox.clone() };
     let leases = LeaseService::new(handle.clone(), local.clone());
-    let owner = RegisterOwner { cluster_id: opened.identity.cluster_id, member_id: origin.id().0, salt: random()? };
-    let worker = RegisterWorker::start(RegisterPaths::of(&args.data_dir), owner, handle.memory().shared_sizing())?;
+    let worker = RegisterWorker::start(shared.files.clone(), handle.memory().shared_sizing())?;
+    let check = origin.disk_check(&handle, &local, &worker, &peers_runtime)?;
     let registers = Registers::new(handle.clone(), local.clone(), worker);
     let holds = VoteHoldService::new(handle.clone(), local.clone())?;
     let load = LoadService::start(handle.clone(), local.clone(), !args.disable_load_accounting);
@@ -128,28 +124,21 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     if has_checkpoint {
         inbox.send(MemberInput::Persisted { meta: at_start.clone() })?;
     }
-    etcdutl::answer_late_members(&args.data_dir, &handle, &local);
+    etcdutl::answer_late_members(&handle, &local);
     serve_peers(listeners.peer, &local, &listeners.api.connections, handle.memory(), &peers_runtime)?;
-    if args.scrub_interval > 0 {
-        spawn("scrub", move || scrubber.run())?;
-    }
-    let before_stop = shutdown::await_intact_checkpoint(snapshots.clone(), args.data_dir.clone());
-    let threads = Threads { args: &args, inbox: inbox.clone(), shared, snapshots, ending, starting_point };
-    let driver = threads.start(member, inputs, peers, is_activated, opened.log, state, &at_start)?;
+    let threads = Threads { args: &args, inbox: inbox.clone(), shared, ending, starting_point };
+    let threads = threads.start(member, inputs, peers, is_activated, opened.log, state, &at_start)?;
     start_services(&args, &handle, &local, &tls, &leases, &registers)?;
     tasks::spawn(wall_clock::follow(handle.clone(), options.authenticator.clone()));
     let identity = handle.identity();
     tracing::info!(member = %identity.member_id, cluster_id = format!("{:x}", identity.cluster_id), generation = identity.generation, "started");
-    let exiting = handle.shared.exiting.clone();
     let served = async {
         let services = api::Services { leases, registers, holds, load, local };
         api::serve(handle, services, options, tls, listeners.api).await.context("serving ended")?;
         inbox.post(MemberInput::ClientsGone);
         std::future::pending::<Result<()>>().await
     };
-    shutdown::until_the_end(driver, served, before_stop, interrupts, &inbox, &exiting)
-        .await
-        .map_err(|error| remedies::explain(&args, error))
+    shutdown::until_the_end(threads, served, &check, interrupts).await.map_err(|error| remedies::explain(&args, error))
 }
 
 /// Binds the ports, and carries out the restore or recovery that the flags or the directory call for. Returns `None` if
@@ -212,16 +201,12 @@ struct Origin<'a> {
 
 impl Origin<'_> {
     fn id(&self) -> MemberId {
-        MemberId(self.opened.identity.member_id)
-    }
-
-    fn activated_file(&self) -> std::path::PathBuf {
-        self.args.data_dir.join("activated")
+        MemberId(self.opened.files.owner.member_id)
     }
 
     fn is_activated(&self) -> Result<bool> {
-        let file = self.activated_file();
-        let is_noted = file.try_exists().with_context(|| format!("cannot look for {}", file.display()))?;
+        let file = &self.opened.files.small.activated;
+        let is_noted = file.read().with_context(|| format!("cannot look for {}", file.display()))?.is_some();
         Ok(!self.args.await_activation || is_noted)
     }
 
@@ -232,9 +217,8 @@ impl Origin<'_> {
 
     /// Builds the Raft core. Before a restart, this member may have promised a leader not to vote during the leader's
     /// lease. The core therefore refuses to vote until any such lease has expired.
-    fn node(&self, recovered: Recovered) -> Result<Node> {
+    fn node(&self, recovered: Recovered, promise: VotePromise) -> Result<Node> {
         let args = self.args;
-        let promise = VotePromise::begin(args.data_dir.join("promise"), args.election_timeout * 1_000)?;
         let refusal_us = promise.refusal_us();
         tasks::spawn(async move {
             tokio::time::sleep(Duration::from_micros(refusal_us)).await;
@@ -253,24 +237,22 @@ impl Origin<'_> {
         node: &Node,
         state: StateReader,
         checkpoints: CheckpointProgress,
-        snapshots: &Arc<Snapshots>,
         ending: &Arc<()>,
     ) -> Result<Shared> {
-        let (activated, is_activated) = (self.activated_file(), self.is_activated()?);
+        let (files, is_activated) = (self.opened.files.clone(), self.is_activated()?);
         let memory = Memory::open(&self.args.data_dir, self.args.quota_backend_bytes);
         memory.note_data(&state.view());
         // The entry that raised the cluster version may be in the log only.
-        memory.note_cluster_version(versions::kept(&self.args.data_dir)?.unwrap_or_default());
+        memory.note_cluster_version(versions::kept(&files.small.cluster_version)?.unwrap_or_default());
         memory.log_sizing();
         Ok(Shared::new(SharedParts {
             identity: Identity {
-                cluster_id: self.opened.identity.cluster_id,
+                cluster_id: self.opened.files.owner.cluster_id,
                 member_id: self.id(),
-                incarnation: self.opened.identity.incarnation,
-                generation: self.opened.generation,
+                incarnation: self.opened.files.owner.incarnation,
+                generation: self.opened.log.generation(),
                 name: self.args.name.clone(),
             },
-            activated,
             state,
             status: ArcSwap::from_pointee(NodeStatus::at_start(node.status(), clock::now().0, is_activated)),
             leader: LeaderWatch::without_leader(clock::now()),
@@ -299,7 +281,7 @@ impl Origin<'_> {
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),
             objections_until_us: clock::now().after(self.objection_wait_us()?).0,
-            snapshots: snapshots.clone(),
+            files,
             check_results: CheckResults::default(),
             key_changes: KeyChanges::default(),
             journal: Default::default(),
@@ -311,7 +293,7 @@ impl Origin<'_> {
 
     fn settings(&self, shared: &Shared) -> MemberSettings {
         MemberSettings {
-            incarnation: self.opened.identity.incarnation,
+            incarnation: self.opened.files.owner.incarnation,
             first_token: OWN_TOKENS + (self.boot_nonce >> 2),
             batches: BatchLimits {
                 requests_max: self.args.max_batch_size,
@@ -329,10 +311,10 @@ impl Origin<'_> {
     fn local(&self, node: &Node, inbox: &Inbox, shared: &Shared, tls: &Tls) -> Result<Local> {
         let hello = Hello {
             purpose: ConnectionPurpose::Control,
-            cluster_id: self.opened.identity.cluster_id,
-            incarnation: self.opened.identity.incarnation,
+            cluster_id: self.opened.files.owner.cluster_id,
+            incarnation: self.opened.files.owner.incarnation,
             member: self.id(),
-            generation: self.opened.generation,
+            generation: self.opened.log.generation(),
             boot_nonce: self.boot_nonce,
             before: *self.opened.log.lineage(),
             to: MemberId(0),
@@ -343,15 +325,15 @@ impl Origin<'_> {
             peer_urls: self.args.initial_advertise_peer_urls.clone(),
         };
         let newest = node.status().committed_config;
-        let own_starts =
-            starts::load_and_extend(&self.args.data_dir, &hello.before).context("cannot record earlier starts")?;
+        let own_starts = starts::load_and_extend(&shared.files.small.starts, &hello.before)
+            .context("cannot record earlier starts")?;
         Ok(Local::new(LocalParts {
             hello,
             inbox: inbox.clone(),
-            snapshots: shared.snapshots.clone(),
+            snapshots: shared.files.snapshots.clone(),
             addresses: Mutex::default(),
             members: Mutex::new((newest.at, newest.config.clone())),
-            identities: Identities::open(self.args.data_dir.join(layout::PEERS))?.with_own_starts(own_starts),
+            identities: Identities::open(shared.files.small.peers.clone())?.with_own_starts(own_starts),
             versions: Arc::default(),
             traffic: shared.traffic.clone(),
             peer_restarts: transport::PeerRestarts::default(),
@@ -360,17 +342,28 @@ impl Origin<'_> {
         }))
     }
 
-    fn scrubber(&self, inbox: &Inbox, shared: &Arc<Shared>, local: &Arc<Local>, runtime: &Runtime) -> repair::Scrubber {
-        repair::Scrubber {
-            dir: repair::log_dir(&self.args.data_dir),
-            interval: Duration::from_secs(self.args.scrub_interval),
-            identity: self.opened.identity,
+    /// Builds the check of the data directory, and starts its periodic runs.
+    fn disk_check(
+        &self,
+        handle: &Handle,
+        local: &Arc<Local>,
+        registers: &RegisterWorker,
+        runtime: &Runtime,
+    ) -> Result<Arc<DiskCheck>> {
+        let check = Arc::new(DiskCheck {
             options: self.args.log_options(self.boot_nonce),
-            inbox: inbox.clone(),
-            shared: shared.clone(),
+            inbox: handle.inbox.clone(),
+            shared: handle.shared.clone(),
             local: local.clone(),
+            registers: registers.clone(),
             runtime: runtime.clone(),
+            repairing: Mutex::default(),
+        });
+        let (periodic, interval) = (check.clone(), Duration::from_secs(self.args.scrub_interval));
+        if !interval.is_zero() {
+            spawn("scrub", move || periodic.run(interval))?;
         }
+        Ok(check)
     }
 }
 

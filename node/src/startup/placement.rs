@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use quorate_raft::types::{MemberId, MemberInfo, Membership};
 
-use super::bootstrap::{OpenedDirectory, resolve_to_same_member};
+use super::bootstrap::resolve_to_same_member;
 use crate::config::args::Args;
 use crate::config::urls::{is_loopback, parse_cluster, share_an_address};
 use crate::engine::handle::Handle;
@@ -20,8 +20,7 @@ const COMPARE_EVERY: Duration = Duration::from_secs(3);
 
 /// Fails if the data directory is another member's. If the member ran, the peers would see two directories with one ID,
 /// and halt both.
-pub(super) fn check_owner(args: &Args, opened: &OpenedDirectory) -> Result<()> {
-    let (id, config) = (MemberId(opened.identity.member_id), opened.recovered.newest_config());
+pub(super) fn check_owner(args: &Args, id: MemberId, config: &Membership) -> Result<()> {
     let flagged = MemberInfo {
         name: args.name.clone(),
         peer_urls: args.initial_advertise_peer_urls.clone(),

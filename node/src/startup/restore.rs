@@ -1,6 +1,5 @@
 //! `--restore-from` and `--force-new-cluster`: they rewrite the data directory before the member opens it.
 
-use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
@@ -9,10 +8,11 @@ use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
 use quorate_datadir::durable_file::write_durably;
 use quorate_datadir::halted::HaltRecord;
-use quorate_datadir::layout::{FORCED, has_log};
+use quorate_datadir::layout::{FORCED, trace_of_member};
 use quorate_datadir::loss::DataLoss;
 use quorate_datadir::survivor::Survivor;
 use quorate_datadir::swap;
+use quorate_log::{DiskPath, FileLocking, OpenFile, OpenMode};
 use quorate_raft::types::{MemberId, MemberInfo, Membership};
 use quorate_state::RestoreStamp;
 use tokio::task::block_in_place;
@@ -29,23 +29,23 @@ use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 const QUORUM_PROBE: Duration = Duration::from_secs(3);
 
 /// Completes an interrupted recovery, and locks the data directory against other members until the result is dropped.
-pub(super) fn lock_and_resume(args: &Args) -> Result<File> {
-    let lock = File::open(&args.data_dir)?;
+pub(super) fn lock_and_resume(args: &Args) -> Result<OpenFile> {
+    let lock = args.dir().open(OpenMode::Read)?;
     // On a file system that cannot lock a directory, the log's own lock still excludes a second member.
-    if let Err(TryLockError::WouldBlock) = lock.try_lock() {
+    if lock.lock(FileLocking::TryExclusive).is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
         bail!(
             "cannot use {}: another process holds it: stop it, or choose another --data-dir",
             args.data_dir.display()
         );
     }
-    swap::resume(&args.data_dir)?;
+    swap::resume(&args.dir())?;
     Ok(lock)
 }
 
 /// Carries out `--restore-from`, if it is set and the member has no data yet.
 pub(super) fn restore(args: &Args) -> Result<()> {
     let Some(source) = &args.restore_from else { return Ok(()) };
-    if has_log(&args.data_dir)? {
+    if trace_of_member(&args.dir())?.is_some() {
         tracing::warn!("--restore-from has no effect, as {} has data already", args.data_dir.display());
         return Ok(());
     }
@@ -84,14 +84,14 @@ fn only_member(args: &Args, cluster_id: u64, id: MemberId) -> SeedMember {
 /// Executes `--force-new-cluster`. The flag takes effect only once, so that it cannot split the cluster later if it is
 /// left in a unit file.
 pub(super) async fn force_new_cluster(args: &Args, peer_tls: &ListenerGroup) -> Result<()> {
-    let marker = args.data_dir.join(FORCED);
+    let marker = args.dir().join(FORCED);
     if !args.force_new_cluster {
-        return match fs::remove_file(&marker) {
+        return match marker.remove_file() {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error).context(marker.display().to_string()),
             Ok(()) | Err(_) => Ok(()),
         };
     }
-    if marker.try_exists()? {
+    if marker.is_present()? {
         tracing::warn!(
             "--force-new-cluster has no effect because it was applied at an earlier start: remove the flag; to force a new cluster again, delete {}",
             marker.display()
@@ -121,7 +121,7 @@ async fn refuse_live_quorum(args: &Args, peer_tls: &ListenerGroup, survivor: &Su
     let hello = &Hello::anonymous(ConnectionPurpose::Members, bootstrap::token_hash(args));
     let others = survivor.config.members.iter().filter(|(id, _)| id.0 != survivor.owner.member_id);
     // A member that made this one halt has the newer data. It would halt in turn if it reached the recovered cluster.
-    if let Some(halt) = HaltRecord::read(&args.data_dir)?
+    if let Some(halt) = HaltRecord::read(&args.dir())?
         && transport::is_running(&halt.witness_urls, peer_tls, hello.token_hash).await
     {
         bail!(
@@ -145,7 +145,7 @@ async fn refuse_live_quorum(args: &Args, peer_tls: &ListenerGroup, survivor: &Su
 }
 
 /// Records in a new data directory that `--force-new-cluster` has been used, if it is set.
-pub(super) fn note_force(args: &Args, dir: &Path) -> Result<()> {
+pub(super) fn note_force(args: &Args, dir: &DiskPath) -> Result<()> {
     if args.force_new_cluster {
         write_durably(&dir.join(FORCED), b"yes\n")?;
     }
@@ -158,7 +158,7 @@ pub(super) fn install(
     args: &Args,
     state: SeedState,
     member: SeedMember,
-    add_files: impl FnOnce(&Path) -> Result<()>,
+    add_files: impl FnOnce(&DiskPath) -> Result<()>,
 ) -> Result<()> {
     let overview = state.machine.overview();
     if let Some(held) = args.max_cluster_version.filter(|held| *held < overview.cluster_version()) {
@@ -171,7 +171,7 @@ pub(super) fn install(
         1 => "one member".to_owned(),
         count => format!("{count} members"),
     };
-    swap::replace(&args.data_dir, |staging| {
+    swap::replace(&args.dir(), |staging| {
         note_force(args, staging)?;
         add_files(staging)?;
         state.write(staging, member, args.log_options(crate::random()?))

@@ -1,18 +1,17 @@
 //! Handles signals, and ends the process.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use quorate_datadir::checkpoints::Snapshots;
+use quorate_datadir::files::MemberFiles;
 use quorate_member::MemberInput;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::threads::RunningThreads;
 use crate::config::args::Args;
-use crate::engine::checkpoint_thread::needs_rewrite;
-use crate::mailbox::inbox::Inbox;
+use crate::features::disk_check::DiskCheck;
 use crate::system::tasks;
 
 /// The longest time that an exiting process waits for its connections to send their last responses.
@@ -21,11 +20,14 @@ const LAST_RESPONSES_WITHIN: Duration = Duration::from_secs(1);
 const LAST_MESSAGES: Duration = Duration::from_millis(50);
 /// A shutdown that takes longer than an election timeout plus this is considered hung.
 const STOPS_WITHIN: Duration = Duration::from_secs(3);
-/// How long the rewrite of a damaged checkpoint may delay a shutdown. Kubernetes kills a pod after 30 s by default.
-const REWRITE_WITHIN: Duration = Duration::from_secs(20);
-/// How long a check of the checkpoint's files may take, so that a hung disk does not prevent a leadership transfer.
+/// How long the check and repair of the files may delay a shutdown. Kubernetes kills a pod after 30 s by default.
+const REPAIR_WITHIN: Duration = Duration::from_secs(20);
+/// How long that check may make no progress, so that a hung disk does not prevent a leadership transfer. The only voter
+/// has no successor, and waits for [`STOPS_WITHIN`].
 const CHECK_WITHIN: Duration = Duration::from_millis(500);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// How long an exiting process waits for its disk to record the ends of the log and the registers.
+const RECORDS_WITHIN: Duration = Duration::from_secs(2);
 
 static WAS_SIGNALED: AtomicBool = AtomicBool::new(false);
 /// Setting this extends the shutdown's deadline once.
@@ -49,19 +51,18 @@ pub(super) fn handle_signals(args: &Args) -> Result<Interrupts> {
 
 /// Runs until the driver exits, either by itself or after a stop signal.
 pub(super) async fn until_the_end(
-    driver: std::thread::JoinHandle<Result<()>>,
+    RunningThreads { driver, log }: RunningThreads,
     served: impl Future<Output = Result<()>>,
-    before_stop: impl Future<Output = ()>,
+    check: &Arc<DiskCheck>,
     mut interrupts: Interrupts,
-    inbox: &Inbox,
-    exiting: &tokio::sync::watch::Sender<bool>,
 ) -> Result<()> {
+    let exiting = &check.shared.exiting;
     let second_signal = async {
         interrupts.next().await;
         tracing::info!("received a stop signal");
         // A second signal skips the graceful shutdown.
-        tokio::select! { () = before_stop => {}, () = interrupts.next() => return }
-        inbox.post(MemberInput::Stop);
+        tokio::select! { () = await_restartable(check) => {}, () = interrupts.next() => return }
+        check.inbox.post(MemberInput::Stop);
         interrupts.next().await;
     };
     tokio::select! {
@@ -69,8 +70,13 @@ pub(super) async fn until_the_end(
             let result = ended?.map_err(|_| anyhow::anyhow!("the driver panicked: a broken invariant"))?;
             exiting.send_replace(true);
             // After a fatal error, exit soon: the peers notice the exit, and elect a leader at once.
-            let limit = if result.is_ok() { LAST_RESPONSES_WITHIN } else { LAST_MESSAGES };
-            let _ = tokio::join!(tokio::time::timeout(limit, exiting.closed()), tokio::time::sleep(LAST_MESSAGES));
+            let (limit, records_limit) =
+                if result.is_ok() { (LAST_RESPONSES_WITHIN, RECORDS_WITHIN) } else { (LAST_MESSAGES, LAST_MESSAGES) };
+            let _ = tokio::join!(
+                tokio::time::timeout(limit, exiting.closed()),
+                tokio::time::sleep(LAST_MESSAGES),
+                record_ends(check.shared.files.clone(), log, records_limit)
+            );
             result
         }
         served = served => served,
@@ -78,27 +84,48 @@ pub(super) async fn until_the_end(
     }
 }
 
-/// Waits for the rewrite of a damaged checkpoint, without which the member could not restart.
-pub(super) async fn await_intact_checkpoint(snapshots: Arc<Snapshots>, data_dir: PathBuf) {
-    let is_damaged = async || {
-        let (checked, data_dir) = (snapshots.clone(), data_dir.clone());
-        let check = tokio::task::spawn_blocking(move || needs_rewrite(&checked, &data_dir));
-        let answer = tokio::time::timeout(CHECK_WITHIN, check).await;
-        answer.ok().and_then(Result::ok).unwrap_or_else(|| snapshots.is_damaged())
-    };
-    if !is_damaged().await {
-        return;
+/// Records how much the member has, and waits until the log thread has done so in the meta file too.
+async fn record_ends(files: Arc<MemberFiles>, log: std::thread::JoinHandle<()>, limit: Duration) {
+    let recording = tokio::task::spawn_blocking(move || (files.ends.close(), log.join()).0);
+    IS_POSTPONED.store(true, Ordering::Relaxed);
+    let recorded = async { anyhow::Ok(tokio::time::timeout(limit, recording).await???) };
+    if let Err(error) = recorded.await {
+        tracing::warn!(
+            "cannot record the final ends of the log and the registers, so this stop counts as a crash: {error}"
+        );
     }
-    tracing::warn!("the shutdown waits until the damaged checkpoint is rewritten");
-    let deadline = Instant::now() + REWRITE_WITHIN;
-    while is_damaged().await {
-        if Instant::now() >= deadline {
-            return tracing::error!(
-                "stopping with a damaged checkpoint: this member may have to be replaced or restored"
+}
+
+/// Waits for the repair of damaged files, without which the member could not restart.
+async fn await_restartable(check: &Arc<DiskCheck>) {
+    let (preparing, began) = (check.clone(), Instant::now());
+    let mut prepared = tokio::task::spawn_blocking(move || preparing.prepare_stop());
+    let patience = if check.is_only_voter() { STOPS_WITHIN } else { CHECK_WITHIN };
+    let read_bytes = || check.shared.disk.scrub_bytes.load(Ordering::Relaxed);
+    let (mut progress, mut had_damage, mut is_refused) = ((read_bytes(), began), false, false);
+    while tokio::time::timeout(CHECK_EVERY, &mut prepared).await.is_err() {
+        let (has_damage, is_late) = (check.has_damage(), began.elapsed() >= REPAIR_WITHIN);
+        if has_damage || progress.0 != read_bytes() {
+            progress = (read_bytes(), Instant::now());
+        }
+        if !has_damage && (is_late || progress.1.elapsed() >= patience) {
+            return tracing::warn!("stopping before the check of the data directory has finished");
+        }
+        if has_damage && !std::mem::replace(&mut had_damage, true) {
+            tracing::warn!("the shutdown waits until the damaged files are rewritten");
+        }
+        if is_late && !check.is_only_voter() {
+            return tracing::error!("stopping with damaged files: this member may have to be replaced");
+        }
+        if is_late && !std::mem::replace(&mut is_refused, true) {
+            tracing::error!(
+                "this member keeps running, because its only intact state is in memory: take a backup now; a second stop \
+                 signal ends it"
             );
         }
-        IS_POSTPONED.store(true, Ordering::Relaxed);
-        tokio::time::sleep(CHECK_EVERY).await;
+        if had_damage || check.is_only_voter() {
+            IS_POSTPONED.store(true, Ordering::Relaxed);
+        }
     }
 }
 

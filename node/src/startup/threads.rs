@@ -1,9 +1,10 @@
 //! Starts the member's dedicated threads: driver, log, apply, checkpoint and monitors.
 
 use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
 
 use anyhow::Result;
-use quorate_datadir::checkpoints::Snapshots;
+use quorate_datadir::ends::RENEW_EVERY;
 use quorate_member::Member;
 use quorate_member::objection::StartingPoint;
 use quorate_raft::types::SnapshotMeta;
@@ -23,9 +24,27 @@ pub(crate) struct Threads<'a> {
     pub args: &'a Args,
     pub inbox: Inbox,
     pub shared: Arc<Shared>,
-    pub snapshots: Arc<Snapshots>,
     pub ending: Arc<()>,
     pub starting_point: StartingPoint,
+}
+
+/// The threads for which a stop waits.
+pub(crate) struct RunningThreads {
+    pub driver: JoinHandle<Result<()>>,
+    pub log: JoinHandle<()>,
+}
+
+/// Records the durable ends until the driver exits.
+fn renew_ends(shared: &Shared) {
+    let mut is_failing = false;
+    while !shared.is_ending() {
+        let renewed = shared.files.ends.renew();
+        if !is_failing && let Err(error) = &renewed {
+            tracing::warn!("cannot record how far the log and the registers are durable; trying again: {error}");
+        }
+        is_failing = renewed.is_err();
+        std::thread::sleep(RENEW_EVERY);
+    }
 }
 
 impl Threads<'_> {
@@ -36,10 +55,10 @@ impl Threads<'_> {
         inputs: Inputs,
         peers: Peers,
         is_activated: bool,
-        log: quorate_log::Log<quorate_log::RealDisk>,
+        log: quorate_log::Log<quorate_log::DiskDirectory>,
         state: StateWriter,
         at_start: &SnapshotMeta,
-    ) -> Result<std::thread::JoinHandle<Result<()>>> {
+    ) -> Result<RunningThreads> {
         let (log_sender, log_batches) = mpsc::channel();
         let (apply_sender, apply_inputs) = mpsc::channel();
         let (checkpoint_sender, checkpoints) = mpsc::channel();
@@ -49,21 +68,21 @@ impl Threads<'_> {
                 memory::watch(&shared.memory, &shared.state, || shared.is_ending(), || *shared.resting.borrow())
             })?;
         }
+        let log = {
+            let (inbox, shared, sizes_segments) =
+                (self.inbox.clone(), self.shared.clone(), self.args.log_segment_bytes.is_none());
+            spawn("log", move || log_thread::run(log, &log_batches, &inbox, &shared, sizes_segments))?
+        };
         {
-            let (inbox, shared) = (self.inbox.clone(), self.shared.clone());
-            let (dir, sizes_segments) = (self.args.data_dir.clone(), self.args.log_segment_bytes.is_none());
-            spawn("log", move || log_thread::run(log, &log_batches, &inbox, &shared, &dir, sizes_segments))?;
+            let shared = self.shared.clone();
+            spawn("ends", move || renew_ends(&shared))?;
         }
         {
             let (inbox, shared, apply) = (self.inbox.clone(), self.shared.clone(), apply_sender.clone());
-            let (snapshots, dir) = (self.snapshots.clone(), self.args.data_dir.clone());
-            spawn("checkpoint", move || {
-                checkpoint_thread::run(&snapshots, &checkpoints, &inbox, &apply, &shared, &dir)
-            })?;
+            spawn("checkpoint", move || checkpoint_thread::run(&checkpoints, &inbox, &apply, &shared))?;
         }
-        let (every, dir) = (self.args.snapshot_count, self.args.data_dir.clone());
-        let applier =
-            apply::Applier::new(at_start, self.inbox.clone(), self.shared.clone(), checkpoint_sender, every, dir);
+        let every = self.args.snapshot_count;
+        let applier = apply::Applier::new(at_start, self.inbox.clone(), self.shared.clone(), checkpoint_sender, every);
         spawn("apply", move || applier.run(state, &apply_inputs))?;
         let out = Outlets {
             log: log_sender,
@@ -71,14 +90,14 @@ impl Threads<'_> {
             peers,
             shared: self.shared,
             is_activated,
-            data_dir: self.args.data_dir.clone(),
             starting_point: self.starting_point,
         };
         let ending = self.ending;
-        spawn("driver", move || {
+        let driver = spawn("driver", move || {
             let result = Driver::new(member, inputs, Box::new(clock::now), out).run();
             drop(ending);
             result
-        })
+        })?;
+        Ok(RunningThreads { driver, log })
     }
 }

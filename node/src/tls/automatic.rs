@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use quorate_datadir::durable_file::write_durably;
+use quorate_log::DiskPath;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
@@ -60,9 +61,9 @@ fn provide(dir: &Path, prefix: &'static str, urls: &[String], years: u16) -> Res
     request.distinguished_name.push(rcgen::DnType::CommonName, "quorate");
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     // Empty the certificate file first, so that a crash cannot leave the old certificate with the new key.
-    write_durably(&paths.cert, b"")?;
-    write_durably(&paths.key, key.serialize_pem().as_bytes())?;
-    write_durably(&paths.cert, request.self_signed(&key)?.pem().as_bytes())?;
+    write_durably(&DiskPath::real(&paths.cert), b"")?;
+    write_durably(&DiskPath::real(&paths.key), key.serialize_pem().as_bytes())?;
+    write_durably(&DiskPath::real(&paths.cert), request.self_signed(&key)?.pem().as_bytes())?;
     Ok(paths)
 }
 

@@ -4,11 +4,11 @@
 //! therefore fetches the chain of every peer before it joins the cluster, and exits if only older releases accept one.
 //! Once the cluster version rules out a rollback, exiting would not help, so nothing is checked.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
+use quorate_datadir::small_files::SmallFile;
 use quorate_datadir::versions;
 use quorate_raft::types::{MemberId, Recovered};
 use quorate_state::ClusterVersion;
@@ -22,9 +22,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Tls {
     /// Fails if the member `own` has run below cluster version 0.6 with certificates that this release refuses.
-    pub async fn check_upgrade(&self, data_dir: &Path, own: MemberId, log: &Recovered) -> Result<()> {
+    pub async fn check_upgrade(&self, version_file: &SmallFile, own: MemberId, log: &Recovered) -> Result<()> {
         let is_new = log.snapshot.index == 0 && log.entries.is_empty();
-        if is_new || versions::kept(data_dir)? >= Some(ClusterVersion::V0_6) {
+        if is_new || versions::kept(version_file)? >= Some(ClusterVersion::V0_6) {
             return Ok(());
         }
         let mut faults = Vec::from_iter([&self.client, &self.admin].into_iter().filter_map(|group| group.own_fault()));
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     /// Two members with a CA each, who trust both CAs. The second CA has expired.
-    fn members(dir: &Path) -> [Tls; 2] {
+    fn members(dir: &std::path::Path) -> [Tls; 2] {
         let cas = [2099, 2020].map(|year| {
             let mut ca = CertificateParams::default();
             (ca.is_ca, ca.not_after) = (IsCa::Ca(BasicConstraints::Unconstrained), date_time_ymd(year, 1, 1));
@@ -131,7 +131,8 @@ mod tests {
             .config
             .members
             .insert(MemberId(2), MemberInfo { name: "b".into(), peer_urls, client_urls: vec![] });
-        let check = async |tls: &Tls, log: &Recovered| tls.check_upgrade(dir.path(), MemberId(1), log).await;
+        let version_file = SmallFile::at(quorate_log::DiskPath::real(&dir).join("cluster-version"));
+        let check = async |tls: &Tls, log: &Recovered| tls.check_upgrade(&version_file, MemberId(1), log).await;
         check(&bad, &log).await.expect("the member is new");
 
         log.snapshot.index = 1;
@@ -143,7 +144,7 @@ mod tests {
         log.snapshot.config.members.values_mut().for_each(|peer| peer.peer_urls = vec!["unreachable".into()]);
         check(&good, &log).await.expect("the peer is unreachable");
         assert!(check(&bad, &log).await.unwrap_err().to_string().contains("--peer-cert-file"));
-        versions::keep(dir.path(), ClusterVersion::V0_6).unwrap();
+        versions::keep(&version_file, ClusterVersion::V0_6).unwrap();
         check(&bad, &log).await.expect("the upgrade is complete");
     }
 }

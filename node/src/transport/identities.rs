@@ -9,12 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
-use quorate_datadir::durable_file;
+use quorate_datadir::small_files::SmallFile;
 use quorate_log::{Boot, Lineage};
 use quorate_member::{IdentityError, check_identity, is_beyond_lineage};
 use quorate_raft::types::MemberId;
@@ -49,7 +48,7 @@ pub struct KnownStart {
 /// line is a checksum of the other lines.
 #[derive(Debug)]
 pub(crate) struct Identities {
-    file: PathBuf,
+    file: SmallFile,
     /// The current record of the peers. It is read for every incoming frame, so it must not be locked during a disk
     /// write.
     seen: ArcSwap<PeersSeen>,
@@ -92,17 +91,17 @@ impl PeersSeen {
 }
 
 impl Identities {
-    pub(crate) fn open(file: PathBuf) -> Result<Identities> {
-        let seen = match std::fs::read_to_string(&file) {
-            Ok(text) => parse(&text).with_context(|| {
-                format!(
-                    "{} is damaged, so this member cannot verify the identities of its peers: replace this member under a new id",
-                    file.display()
-                )
-            })?,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => PeersSeen::default(),
-            Err(error) => return Err(error).with_context(|| format!("cannot read {}", file.display())),
-        };
+    pub(crate) fn open(file: SmallFile) -> Result<Identities> {
+        let text = file.read().with_context(|| format!("cannot read {}", file.display()))?;
+        let seen = text.map_or_else(|| Ok(PeersSeen::default()), |text| parse(&String::from_utf8_lossy(&text)));
+        // Every peer sends its own record when it accepts a connection, as it does to a new member.
+        let seen = seen.unwrap_or_else(|error| {
+            tracing::error!(
+                "{} is damaged ({error}), and is rebuilt from the records of the other members",
+                file.display()
+            );
+            PeersSeen::default()
+        });
         Ok(Identities {
             file,
             seen: ArcSwap::from_pointee(seen),
@@ -218,7 +217,7 @@ impl Identities {
     /// fails, the previous record `seen` stays in effect, so that the next attempt repeats the write.
     fn replace(&self, seen: Arc<PeersSeen>, next: PeersSeen) -> Result<(), String> {
         let is_stored = next.boots == seen.boots && next.halted == seen.halted;
-        if !is_stored && let Err(error) = durable_file::write_durably(&self.file, print(&next).as_bytes()) {
+        if !is_stored && let Err(error) = self.file.write(print(&next).as_bytes()) {
             self.seen.store(seen);
             return Err(format!("cannot record a member's generation in {}: {error}", self.file.display()));
         }
@@ -279,6 +278,10 @@ mod tests {
     use super::*;
     use crate::transport::ConnectionPurpose;
 
+    fn open_at(path: std::path::PathBuf) -> Result<Identities> {
+        Identities::open(SmallFile::at(quorate_log::DiskPath::real(path)))
+    }
+
     fn hello(generation: u64, boot_nonce: u64) -> Hello {
         Hello {
             purpose: ConnectionPurpose::Control,
@@ -300,17 +303,20 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("quorate-identities-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a temporary directory");
         let file = dir.join("peers");
-        let first = Identities::open(file.clone()).expect("nothing there yet");
+        let first = open_at(file.clone()).expect("nothing there yet");
         first.admit(&hello(1, 50)).expect("new");
         first.admit(&hello(1, 50)).expect("again");
         first.admit(&hello(3, 51)).expect("restarted");
-        let later = Identities::open(file.clone()).expect("readable");
+        let later = open_at(file.clone()).expect("readable");
         assert_eq!(later.started(), [MemberId(7)]);
         let old = later.admit(&hello(1, 60)).expect_err("an old copy");
         assert!(old.halts, "{old:?}");
         later.admit(&hello(4, 60)).expect("restarted again");
         std::fs::write(&file, "7 1 1\n00000000\n").expect("writable");
-        assert!(Identities::open(file).is_err());
+        let damaged = open_at(file).expect("a damaged file is rebuilt");
+        assert!(damaged.started().is_empty());
+        damaged.merge(&later.known_starts()).expect("writable");
+        assert!(damaged.admit(&hello(1, 60)).expect_err("an old copy").halts);
         std::fs::remove_dir_all(&dir).expect("removable");
     }
 
@@ -318,7 +324,7 @@ mod tests {
     fn a_hung_write_of_the_identity_file_does_not_block_messages_from_other_members() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("peers");
-        let identities = Arc::new(Identities::open(file.clone()).expect("nothing there yet"));
+        let identities = Arc::new(open_at(file.clone()).expect("nothing there yet"));
         // Opening a pipe for writing blocks until it has a reader, which simulates a hung disk.
         let pipe = file.with_extension("tmp");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().expect("mkfifo runs").success());
@@ -344,7 +350,7 @@ mod tests {
     #[test]
     fn a_new_member_refuses_an_outdated_directory_copy_that_its_peers_reported() {
         let dir = tempfile::tempdir().unwrap();
-        let open = |name: &str| Identities::open(dir.path().join(name)).unwrap();
+        let open = |name: &str| open_at(dir.path().join(name)).unwrap();
         open("informed").merge(&report(3, 51)).unwrap();
         assert!(open("informed").admit(&hello(2, 60)).unwrap_err().halts);
         // A process with a copied data directory connects before a peer reports the original's process start.
@@ -366,7 +372,7 @@ mod tests {
     #[test]
     fn a_process_start_reported_by_a_peer_does_not_admit_a_copied_data_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let identities = Identities::open(dir.path().join("peers")).unwrap();
+        let identities = open_at(dir.path().join("peers")).unwrap();
         identities.admit(&hello(3, 51)).unwrap();
         identities.merge(&report(4, 61)).unwrap();
         let copy = Hello { before: Lineage::of([Boot { generation: 3, nonce: 60 }]), ..hello(4, 61) };
@@ -377,14 +383,14 @@ mod tests {
     fn both_processes_halt_permanently_if_a_member_runs_on_two_copies_of_its_data_directory() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("peers");
-        let first = Identities::open(file.clone()).expect("nothing there yet");
+        let first = open_at(file.clone()).expect("nothing there yet");
         first.admit(&hello(3, 51)).expect("the one");
         assert!(!first.is_revoked(MemberId(7), 3));
         let twin = first.admit(&hello(3, 52)).expect_err("the other");
         assert!(twin.halts, "{twin:?}");
         assert!(first.is_revoked(MemberId(7), 3), "open connections are closed");
         assert!(first.admit(&hello(3, 51)).expect_err("the one too").halts);
-        let later = Identities::open(file).expect("readable");
+        let later = open_at(file).expect("readable");
         for boot in [(3, 51), (3, 52), (4, 53)] {
             assert!(later.admit(&hello(boot.0, boot.1)).expect_err("for ever").halts, "{boot:?}");
         }

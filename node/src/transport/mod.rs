@@ -32,6 +32,7 @@ mod snapshots;
 #[cfg(test)]
 pub(crate) mod testing;
 mod traffic;
+mod unstarted;
 pub(crate) mod versions;
 
 use std::collections::BTreeMap;
@@ -66,10 +67,11 @@ pub(crate) use listener::serve;
 pub(crate) use load::{LoadLinks, PeerLoadRequest};
 pub(crate) use peer_restarts::PeerRestarts;
 pub(crate) use registers::RegisterLinks;
-pub(crate) use repairs::{ANSWER_BYTES_MAX, ask_entries};
+pub(crate) use repairs::{ask_checkpoint, fitting_answer, offer_entries};
 pub(crate) use restores::{RestoreCall, ask_restore, serve_restores};
 use shared::SharedSocket;
 pub(crate) use traffic::{PeerTraffic, Traffic};
+pub(crate) use unstarted::DamagedMember;
 
 use crate::config::urls::{is_loopback, share_an_address};
 use crate::mailbox::inbox::Inbox;

@@ -1,29 +1,73 @@
-//! Fetches log entries from a peer to repair a corrupt log. The request is read-only, so any member of the cluster may
-//! send it.
+//! Fetches log entries or a checkpoint from a peer to repair a data directory. The requests are read-only, so any member of
+//! the cluster may send them.
+
+use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use quorate_log::MissingEntries;
-use quorate_raft::types::Entry;
+use quorate_datadir::checkpoints::{Snapshots, Staged};
+use quorate_log::{MissingEntries, Repair};
+use quorate_raft::types::{Entry, Index};
 use tokio::sync::oneshot;
 
-use super::Local;
 use super::frame::{Frame, Hello};
 use super::link::{connect, read_frame, write_frame};
+use super::{Local, snapshots};
 use crate::mailbox::channels::DriverInput;
 use crate::tls::{ListenerGroup, Stream};
 
 /// Maximum bytes of entries per response. A single entry may exceed it.
-pub(crate) const ANSWER_BYTES_MAX: usize = 8 << 20;
+const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// Timeout for one response.
 const ANSWER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Fetches consecutive log entries from the member at `url`, beginning at the start of `range`.
-pub(crate) async fn ask_entries(
+/// As many of the entries as fit in one response.
+pub(crate) fn fitting_answer<'a>(held: impl Iterator<Item = &'a Entry>) -> Vec<Entry> {
+    let mut bytes = 0;
+    let fitting = held.take_while(|entry| {
+        let is_first = bytes == 0;
+        bytes += entry.size_bytes();
+        is_first || bytes <= ANSWER_BYTES_MAX
+    });
+    fitting.cloned().collect()
+}
+
+/// Offers `repair` what each member has of the ranges, and returns whether any of that is new. Members can have different
+/// entries at an index, so the local log's checksums determine which entries are accepted.
+pub(crate) async fn offer_entries(
+    repair: &mut Repair,
+    wanted: &[MissingEntries],
+    urls: &[String],
+    peer_tls: &ListenerGroup,
+    hello: &Hello,
+) -> bool {
+    let mut has_more = false;
+    for url in urls {
+        for range in wanted {
+            let given = ask_entries(url, peer_tls, hello, *range).await;
+            let Ok(given) = given.inspect_err(|error| tracing::info!("no entries from {url}: {error:#}")) else {
+                break;
+            };
+            has_more |= repair.offer(given);
+        }
+    }
+    has_more
+}
+
+/// Fetches the checkpoint of the member at `url`, if it reaches `index_min`. This needs cluster version 0.7.
+pub(crate) async fn ask_checkpoint(
     url: &str,
     peer_tls: &ListenerGroup,
     hello: &Hello,
-    range: MissingEntries,
-) -> Result<Vec<Entry>> {
+    own: &Arc<Snapshots>,
+    index_min: Index,
+) -> Result<Staged> {
+    let mut stream = connect(&[url.to_owned()], peer_tls, hello).await?;
+    write_frame(&mut stream, &Frame::SnapshotFrom { chunk: 0 }).await?;
+    Ok(snapshots::stage(&mut stream, own, url, index_min).await?.1)
+}
+
+/// Fetches consecutive log entries from the member at `url`, beginning at the start of `range`.
+async fn ask_entries(url: &str, peer_tls: &ListenerGroup, hello: &Hello, range: MissingEntries) -> Result<Vec<Entry>> {
     let mut stream = connect(&[url.to_owned()], peer_tls, hello).await?;
     let mut entries: Vec<Entry> = Vec::new();
     let mut first = range.first;
@@ -41,11 +85,16 @@ pub(crate) async fn ask_entries(
     Ok(entries)
 }
 
-/// Serves requests for entries until the peer closes the connection.
+/// Serves requests until the peer closes the connection.
 pub(super) async fn answer(stream: &mut Stream, local: &Local) -> Result<()> {
     loop {
-        let Frame::EntriesRequest { first, last } = read_frame(stream).await? else {
-            bail!("unexpected request frame")
+        let (first, last) = match read_frame(stream).await? {
+            Frame::EntriesRequest { first, last } => (first, last),
+            Frame::SnapshotFrom { .. } => {
+                let chain = local.snapshots.newest().context("there is no checkpoint to send yet")?;
+                return snapshots::send_chain(stream, local, chain.meta.term, &chain, &mut 0).await;
+            }
+            _ => bail!("unexpected request frame"),
         };
         let (sender, entries) = oneshot::channel();
         local.inbox.send(DriverInput::Entries { range: MissingEntries { first, last }, sender })?;

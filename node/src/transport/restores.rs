@@ -1,27 +1,21 @@
 //! The requests with which members [agree on a restore](quorate_member::restore_agreement). Each request uses a new
 //! connection.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use futures::future::{ready, select_all};
-use futures::{StreamExt, stream};
+use futures::future::ready;
 use quorate_member::restore_agreement::{RestoreReply, RestoreRequest, RestoreSubject};
 use quorate_raft::types::MemberId;
 use tokio::net::TcpListener;
 
 use super::frame::{ConnectionPurpose, Frame, Hello};
 use super::link::{connect, read_frame, read_small_frame, write_frame};
-use super::listener::greeted;
-use crate::system::connections::{ConnectionSlot, ConnectionSlots};
-use crate::system::memory::budget::ClientBudgets;
-use crate::system::port::PortKind;
+use super::unstarted::accept_all;
 use crate::tls::{ListenerGroup, Stream};
 
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of connections that a member without a log serves at once.
-const CONNECTIONS_MAX: usize = 32;
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(crate) struct RestoreCall {
@@ -63,30 +57,12 @@ pub(crate) async fn serve_restores(
     peer_tls: &ListenerGroup,
     token_hash: u64,
     handler: impl Fn(RestoreCall) -> RestoreReply,
-) {
-    let (slots, budgets) = (ConnectionSlots::new(CONNECTIONS_MAX), ClientBudgets::of(PortKind::Peer));
-    let accept = async |()| loop {
-        match select_all(sockets.iter().map(|socket| Box::pin(socket.accept()))).await.0 {
-            Ok((stream, address)) => {
-                if let Some(slot) = slots.admit(&budgets, Some(address.ip()), true).await {
-                    return Some((((stream, address), slot), ()));
-                }
-            }
-            Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
-        }
-    };
-    let serve = async |(stream, address)| {
-        let (mut stream, hello) = greeted(stream, address, peer_tls).await?;
+) -> Infallible {
+    let serve = async |mut stream: Stream, hello: Box<Hello>| {
         ensure!(hello.purpose == ConnectionPurpose::Restore, "this member is still restoring its data");
         ensure!(hello.accepts_token(token_hash), "the caller has another cluster token");
         write_frame(&mut stream, &Frame::Welcome { refusal: None }).await?;
         answer(&mut stream, *hello, |call| ready(handler(call))).await
     };
-    let handle = async |(connection, slot): (_, ConnectionSlot)| {
-        let ended = tokio::select! { ended = serve(connection) => ended, () = slot.account().evicted() => Ok(()) };
-        if let Err(error) = ended {
-            tracing::debug!("peer connection ended: {error:#}");
-        }
-    };
-    stream::unfold((), &accept).for_each_concurrent(None, &handle).await;
+    accept_all(sockets, peer_tls, serve).await
 }

@@ -6,7 +6,7 @@
 //! never delays heartbeats.
 
 use std::future::Future;
-use std::path::PathBuf;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use quorate_datadir::checkpoints::{
     Chain, IncomingSnapshot, NoMemoryToLoad, PushError, RunFile, RunReader, Snapshots, Staged, is_undecodable,
 };
 use quorate_datadir::versions::why_undecodable;
+use quorate_log::DiskPath;
 use quorate_raft::types::{Index, MemberId, Term};
 use quorate_state::snapshot;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -62,18 +63,11 @@ pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index
             Err(error) => return (index, Err(error)),
         };
         let before = held;
-        let mut error = match attempt(&mut local.traffic.of(to).counted(&mut stream), term, &chain, &mut held).await {
-            Ok(()) => return (index, Ok(())),
-            Err(error) => error,
-        };
-        if error.is::<LocalReadFailed>() {
-            let snapshots = local.snapshots.clone();
-            let noted = spawn_blocking(move || {
-                snapshots.note_damage(&chain, &error);
-                error
-            });
-            error = noted.await.unwrap_or_else(anyhow::Error::from);
-        }
+        let error =
+            match send_chain(&mut local.traffic.of(to).counted(&mut stream), local, term, &chain, &mut held).await {
+                Ok(()) => return (index, Ok(())),
+                Err(error) => error,
+            };
         fruitless = if held > before { 0 } else { fruitless + 1 };
         if fruitless >= STALLED_ATTEMPTS_MAX {
             return (index, Err(error));
@@ -81,6 +75,22 @@ pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index
         tracing::info!(%to, index, held, "resuming an interrupted snapshot transfer: {error:#}");
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// Like [`attempt`], but verifies the checkpoint after a failed read, so that a damaged one is rewritten.
+pub(super) async fn send_chain(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    local: &Local,
+    term: Term,
+    chain: &Chain,
+    held: &mut u64,
+) -> Result<()> {
+    let sent = attempt(stream, term, chain, held).await;
+    if sent.as_ref().is_err_and(|error| error.is::<LocalReadFailed>()) {
+        let snapshots = local.snapshots.clone();
+        let _ = spawn_blocking(move || snapshots.scrub(|_| ControlFlow::Continue(()))).await;
+    }
+    sent
 }
 
 /// Sends the snapshot over one connection. Sets `held` to the number of chunks that the peer reports having, because
@@ -133,7 +143,7 @@ struct LocalReadFailed;
 /// continue even if the checkpoint is deleted.
 #[derive(Debug)]
 struct ChainReader {
-    runs: Vec<(RunFile, PathBuf, RunReader)>,
+    runs: Vec<(RunFile, DiskPath, RunReader)>,
     at: usize,
     number: u64,
 }
@@ -199,14 +209,44 @@ pub(super) async fn receive(
     inbox: &Inbox,
     from: MemberId,
 ) -> Result<()> {
+    let (term, staged) = stage(stream, snapshots, &from.to_string(), 0).await.inspect_err(|error| {
+        // If this member cannot decode the snapshot or lacks the memory to load it, the member stops and keeps its
+        // data.
+        if is_undecodable(error) {
+            let what = format!("the snapshot from member {from} ({})", error.root_cause());
+            inbox.post(DriverInput::TooOld { why: why_undecodable(&what) });
+        } else if error.is::<NoMemoryToLoad>() {
+            inbox.post(DriverInput::NoMemoryToLoad);
+        }
+    })?;
+    inbox.send(DriverInput::SnapshotReady { from, term, staged: Box::new(staged) })?;
+    write_frame(stream, &Frame::SnapshotTaken).await
+}
+
+/// Logs why this member cannot store a snapshot, because the sender sees only a closed connection.
+fn not_stored(error: anyhow::Error) -> anyhow::Error {
+    if error.root_cause().is::<std::io::Error>() {
+        tracing::error!("cannot store a received snapshot: {error:#}");
+    }
+    error
+}
+
+/// Receives and loads a snapshot that reaches `index_min`. Also returns the sender's term.
+pub(super) async fn stage(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    snapshots: &Arc<Snapshots>,
+    from: &str,
+    index_min: Index,
+) -> Result<(Term, Staged)> {
     let first = timely("the snapshot transfer did not start", read_frame(stream)).await?;
     let Frame::SnapshotBegin { term, meta, runs } = first else {
         bail!("the first frame of the snapshot transfer is not SnapshotBegin")
     };
     let index = meta.index;
+    ensure!(index >= index_min, "its checkpoint ends at index {index}, before index {index_min}");
     let mut incoming = {
         let snapshots = snapshots.clone();
-        spawn_blocking(move || IncomingSnapshot::begin(&snapshots, meta, runs)).await??
+        spawn_blocking(move || IncomingSnapshot::begin(&snapshots, meta, runs)).await?.map_err(not_stored)?
     };
     tracing::info!(%from, index, have = incoming.have(), "receiving a snapshot");
     let mut asked = 0;
@@ -224,7 +264,7 @@ pub(super) async fn receive(
                 .await?;
                 match pushed {
                     Ok(()) => asked = 0,
-                    Err(PushError::Failed(error)) => return Err(error),
+                    Err(PushError::Failed(error)) => return Err(not_stored(error)),
                     Err(PushError::Damaged(damage)) if asked == ASKED_MAX => {
                         spawn_blocking(move || incoming.discard()).await??;
                         bail!("a chunk of the snapshot arrived damaged {asked} times: {damage}");
@@ -245,18 +285,7 @@ pub(super) async fn receive(
     }
     let chunks = incoming.have();
     let loaded = keeping_alive(stream, chunks, KEEP_ALIVE_INTERVAL, load(incoming)).await;
-    let staged = loaded.inspect_err(|error| {
-        // If this member cannot decode the snapshot or lacks the memory to load it, the member stops and keeps its
-        // data.
-        if is_undecodable(error) {
-            let what = format!("the snapshot from member {from} ({})", error.root_cause());
-            inbox.post(DriverInput::TooOld { why: why_undecodable(&what) });
-        } else if error.is::<NoMemoryToLoad>() {
-            inbox.post(DriverInput::NoMemoryToLoad);
-        }
-    })?;
-    inbox.send(DriverInput::SnapshotReady { from, term, staged: Box::new(staged) })?;
-    write_frame(stream, &Frame::SnapshotTaken).await
+    Ok((term, loaded.map_err(not_stored)?))
 }
 
 /// Loads a complete snapshot at a low CPU priority. It uses a new thread, because a thread from the pool could not

@@ -1,6 +1,8 @@
 //! Fixtures for tests that need a member's checkpoints and peer connections.
 
 use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, RunReader};
+use quorate_datadir::small_files::SmallFiles;
+use quorate_log::DiskPath;
 use quorate_raft::types::SnapshotMeta;
 use quorate_state::{Command, Machine, Put};
 
@@ -33,7 +35,8 @@ impl CheckpointedMember {
 /// no checkpoint.
 pub(crate) fn small_member(keys: usize) -> CheckpointedMember {
     let dir = tempfile::tempdir().expect("a directory");
-    let snapshots = Snapshots::open_with_chunk_bytes(dir.path().join("snap"), CHUNK_BYTES).expect("opens").snapshots;
+    let snapshots =
+        Snapshots::open_with_chunk_bytes(DiskPath::real(&dir).join("snap"), CHUNK_BYTES).expect("opens").snapshots;
     let mut machine = Machine::new();
     for round in 0..if keys == 0 { 0 } else { 3 } {
         let (since, mut changes) = (Some(machine.applied_index()), Vec::new());
@@ -58,7 +61,7 @@ pub(crate) fn local(member: &CheckpointedMember, inbox: Inbox) -> Local {
         snapshots: member.snapshots.clone(),
         addresses: Mutex::default(),
         members: Mutex::default(),
-        identities: Identities::open(member.dir.path().join("peers")).expect("nothing there yet"),
+        identities: Identities::open(SmallFiles::of(&DiskPath::real(&member.dir)).peers).expect("nothing there yet"),
         versions: Arc::default(),
         traffic: Arc::default(),
         peer_restarts: PeerRestarts::default(),

@@ -611,6 +611,11 @@ pub fn decode(chunk: &[u8], at: u32) -> Result<DecodedChunk, RestoreError> {
 }
 
 impl DecodedChunk {
+    /// If this is the first chunk of an incremental run, returns the end of the run that it follows.
+    pub fn follows(&self) -> Option<RunEnd> {
+        self.header.as_ref()?.follows
+    }
+
     /// The number of records in the chunk.
     pub fn record_count(&self) -> usize {
         self.versions.len() + self.leases.len() + self.catalog.len()

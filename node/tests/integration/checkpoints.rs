@@ -14,7 +14,7 @@ use tonic::Code;
 use crate::common::{Cluster, Member, until};
 
 /// The sorted run files of all chains that have this extension.
-fn runs(member: &Member, extension: &str) -> Vec<PathBuf> {
+pub fn runs(member: &Member, extension: &str) -> Vec<PathBuf> {
     let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let chains = list(member.data_dir.join("snap")).filter(|dir| dir.extension().is_none());
     let mut paths: Vec<_> = chains.flat_map(list).collect();

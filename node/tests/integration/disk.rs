@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_datadir::small_files::SmallFiles;
 use quorate_datadir::{layout, starts};
-use quorate_log::{Log, Options, RealDisk};
+use quorate_log::{DiskDirectory, DiskPath, Log, Options};
 use rustix::process::Signal;
 
 use crate::common::{Cluster, until};
@@ -117,11 +118,12 @@ async fn a_duplicated_data_directory_halts_both_the_copy_and_the_original() {
 
 /// Opens and closes a stopped member's log, to simulate a start that fails before it reaches any peer.
 fn start_unobserved(data_dir: &Path, nonces: std::ops::Range<u64>) {
+    let data_dir = DiskPath::real(data_dir);
     for boot_nonce in nonces {
-        let disk = RealDisk::open_dir(&data_dir.join(layout::LOG)).expect("the log directory is unlocked");
+        let disk = DiskDirectory::open_dir(&data_dir.join(layout::LOG)).expect("the log directory is unlocked");
         let options = Options { segment_bytes: SEGMENT_BYTES, boot_nonce };
         let (log, _) = Log::open(disk, options, None).expect("the log is intact");
-        starts::load_and_extend(data_dir, log.lineage()).expect("the directory is writable");
+        starts::load_and_extend(&SmallFiles::of(&data_dir).starts, log.lineage()).expect("the directory is writable");
     }
 }
 

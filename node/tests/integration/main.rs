@@ -10,6 +10,7 @@ mod cluster;
 mod common;
 mod consistency_check;
 mod corruption;
+mod damage;
 mod disk;
 mod ecosystem;
 mod etcdutl;

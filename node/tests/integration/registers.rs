@@ -21,12 +21,12 @@ fn client(member: &Member) -> RegisterClient<Channel> {
     RegisterClient::new(member.client_channel())
 }
 
-async fn write(member: &Member, key: &str, value: &str) -> Result<WriteRegisterResponse, Status> {
+pub async fn write(member: &Member, key: &str, value: &str) -> Result<WriteRegisterResponse, Status> {
     let request = WriteRegisterRequest { key: key.to_owned().into(), value: value.to_owned().into() };
     Ok(client(member).write(request).await?.into_inner())
 }
 
-async fn read(member: &Member, key: &str) -> Result<String, Status> {
+pub async fn read(member: &Member, key: &str) -> Result<String, Status> {
     let found = client(member).read(ReadRegisterRequest { key: key.to_owned().into() }).await?.into_inner();
     Ok(String::from_utf8(found.value.to_vec()).expect("text"))
 }

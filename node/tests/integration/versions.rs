@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::common::{Cluster, until, with_headers};
-use quorate_log::{Log, Options, RealDisk};
+use quorate_log::{DiskDirectory, DiskPath, Log, Options};
 use quorate_member::cluster_version::FIRST_RELEASE;
 use quorate_proto::admin::v1::{ConfigureRequest, TransferLeaderRequest};
 use quorate_proto::etcdserverpb as pb;
@@ -159,7 +159,10 @@ async fn an_unknown_entry_stops_the_member_and_stays_in_its_log() {
     cluster.members[0].put_surely("k", "v").await;
     assert!(cluster.members[0].terminate());
     let dir = cluster.data_dir(0).join("log");
-    let open = || Log::open(RealDisk::open_dir(&dir).expect("unlocked"), Options::new(1), None).expect("intact");
+    let open = || {
+        Log::open(DiskDirectory::open_dir(&DiskPath::real(&dir)).expect("unlocked"), Options::new(1), None)
+            .expect("intact")
+    };
     let (mut log, before) = open();
     // The payload has a zero origin and token, command format 1, and an unassigned command tag.
     let payload = Payload::Data([&[0; 16][..], &[1, 0xfe]].concat().into());

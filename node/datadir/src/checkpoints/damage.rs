@@ -5,12 +5,11 @@
 
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
-use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
-use quorate_state::snapshot;
+use quorate_log::DiskPath;
 
-use super::{Chain, RunReader, Snapshots, crash_point, remove, sync_dir};
+use super::{Chain, Snapshots, crash_point, load, remove};
 use crate::durable_file;
 
 impl Chain {
@@ -25,10 +24,7 @@ impl Snapshots {
     }
 
     /// Records that `chain` could not be read. This has no effect if it has been replaced since.
-    pub fn note_damage(&self, chain: &Chain, error: &anyhow::Error) {
-        if error.chain().filter_map(|cause| cause.downcast_ref::<std::io::Error>()).any(quorate_log::is_shortage) {
-            return;
-        }
+    fn note_damage(&self, chain: &Chain, error: &anyhow::Error) {
         let _swap = self.swap();
         if let Some(current) = self.current().as_mut().filter(|current| current.includes(chain) && !current.is_damaged)
         {
@@ -44,8 +40,8 @@ impl Snapshots {
         let Some(chain) = self.newest() else { return };
         for run in &chain.runs {
             let path = chain.dir.join(run.name());
-            let problem = match path.metadata() {
-                Ok(file) if file.len() < run.bytes => "truncated",
+            let problem = match path.stat() {
+                Ok(file) if file.len_bytes < run.bytes => "truncated",
                 Err(error) if error.kind() == ErrorKind::NotFound => "missing",
                 Ok(_) | Err(_) => continue,
             };
@@ -53,52 +49,53 @@ impl Snapshots {
         }
     }
 
-    /// Verifies every chunk of the current chain, and passes its size to `pace`.
-    pub fn scrub(&self, mut pace: impl FnMut(u64) -> ControlFlow<()>) {
-        let Some(chain) = self.newest() else { return };
-        let mut verify = |path: &Path| -> Result<ControlFlow<()>> {
-            let mut reader = RunReader::open(path)?;
-            while let Some(chunk) = reader.next_chunk()? {
-                snapshot::check(&chunk)?;
-                // An open reader would keep a replaced chain from freeing its space.
-                let is_replaced = !self.current().as_ref().is_some_and(|current| current.includes(&chain));
-                if is_replaced || pace(chunk.len() as u64).is_break() {
-                    return Ok(ControlFlow::Break(()));
-                }
+    /// Verifies every chunk of the current chain on the device, and passes its size to `pace`. A run that fails twice
+    /// marks the chain as damaged.
+    ///
+    /// # Errors
+    /// Fails if an exhausted limit has prevented the check.
+    pub fn scrub(&self, mut pace: impl FnMut(u64) -> ControlFlow<()>) -> Result<ControlFlow<()>> {
+        let mut flow = ControlFlow::Continue(());
+        let Some(chain) = self.newest().filter(|chain| !chain.is_damaged) else { return Ok(flow) };
+        let mut go_on = |bytes| {
+            flow = pace(bytes);
+            // An open reader would keep a replaced chain from freeing its space.
+            if self.current().as_ref().is_some_and(|current| current.includes(&chain)) {
+                flow
+            } else {
+                ControlFlow::Break(())
             }
-            Ok(ControlFlow::Continue(()))
         };
         for run in &chain.runs {
-            let path = chain.dir.join(run.name());
-            match verify(&path).with_context(|| format!("cannot verify {}", path.display())) {
-                Ok(ControlFlow::Continue(())) => {}
-                Ok(ControlFlow::Break(())) => return,
-                Err(error) => return self.note_damage(&chain, &error),
+            let named = (run.end, chain.dir.join(run.name()));
+            let checked = load::check(&named, &mut go_on).or_else(|_| load::check(&named, &mut go_on));
+            match checked.with_context(|| format!("cannot verify {}", named.1.display())) {
+                Ok(ControlFlow::Continue(())) => continue,
+                Ok(ControlFlow::Break(())) => {}
+                Err(error) if error.root_cause().downcast_ref().is_some_and(quorate_log::is_shortage) => {
+                    return Err(error);
+                }
+                Err(error) => self.note_damage(&chain, &error),
             }
+            break;
         }
-    }
-
-    /// Creates the directory of all chains again if it was deleted together with the current chain.
-    pub(super) fn restore_root(&self) -> Result<()> {
-        if self.is_damaged() && !self.root.exists() {
-            std::fs::create_dir(&self.root).with_context(|| format!("cannot create {}", self.root.display()))?;
-            sync_dir(&self.root.join(".."))?;
-        }
-        Ok(())
+        Ok(flow)
     }
 
     /// Replaces a damaged chain with `chain`, which has the same index and one durable run in `from`. Nothing is
     /// removed before that run has its final name, because the damage may have been a transient read error.
-    pub(super) fn replace_damaged(&self, from: &Path, chain: Chain) -> Result<bool> {
+    pub(super) fn replace_damaged(&self, from: &DiskPath, chain: Chain) -> Result<bool> {
         {
             let _swap = self.swap();
             if self.current().as_ref().is_none_or(|current| current.meta.index != chain.meta.index) {
                 return Ok(false);
             }
             crash_point()?;
-            if chain.dir.exists() {
+            if chain.dir.is_present()? {
                 let name = chain.runs[0].name();
-                durable_file::rename_durably(&from.join(&name), &chain.dir.join(&name)).inspect(|()| remove(from))
+                let renamed = durable_file::rename_durably(&from.join(&name), &chain.dir.join(&name));
+                // An attempt that failed may have left the directory, whose name is then not durable yet.
+                renamed.and_then(|()| self.root.sync()).inspect(|()| remove(from))
             } else {
                 durable_file::rename_durably(from, &chain.dir)
             }

@@ -1,11 +1,10 @@
 //! Writes and removes large files in small steps. The write-ahead log shares the disk, and its flushes must not wait
 //! behind gigabytes of other I/O.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::io;
 use std::time::Instant;
+
+use quorate_log::{DiskPath, FileLocking, OpenFile, OpenMode, Volume};
 
 /// The number of bytes by which a file is truncated at a time while it is being removed.
 pub(super) const SHRINK_BYTES: u64 = 4 << 20;
@@ -13,13 +12,15 @@ pub(super) const SHRINK_BYTES: u64 = 4 << 20;
 /// A file that is flushed periodically while it is written.
 #[derive(Debug)]
 pub(super) struct FlushingFile {
-    file: File,
+    file: OpenFile,
     unflushed_bytes: usize,
+    /// If a flush has failed, the file may read back correctly although it is not on the device.
+    pub has_failed_flush: bool,
 }
 
 impl FlushingFile {
-    pub fn new(file: File) -> FlushingFile {
-        FlushingFile { file, unflushed_bytes: 0 }
+    pub fn new(file: OpenFile) -> FlushingFile {
+        FlushingFile { file, unflushed_bytes: 0, has_failed_flush: false }
     }
 
     /// Appends `bytes`, and flushes after about every `flush_bytes`.
@@ -28,41 +29,40 @@ impl FlushingFile {
             self.file.write_all(piece)?;
             self.unflushed_bytes += piece.len();
             if self.unflushed_bytes >= flush_bytes {
-                self.file.sync_data()?;
+                self.file.sync_data().inspect_err(|_| self.has_failed_flush = true)?;
                 self.unflushed_bytes = 0;
             }
         }
         Ok(())
     }
 
-    pub fn sync_all(&self) -> io::Result<()> {
-        self.file.sync_all()
+    pub fn sync_all(&mut self) -> io::Result<()> {
+        self.file.sync_all().inspect_err(|_| self.has_failed_flush = true)
     }
 }
 
 /// The files of a directory, or the path itself if it is not a directory.
-fn files_at(path: &Path) -> Vec<PathBuf> {
-    fs::read_dir(path)
-        .map_or_else(|_| vec![path.to_owned()], |entries| entries.flatten().map(|entry| entry.path()).collect())
+fn files_at(path: &DiskPath) -> Vec<DiskPath> {
+    path.list().unwrap_or_else(|_| vec![path.clone()])
 }
 
-pub(super) fn total_bytes(paths: &[PathBuf]) -> u64 {
-    paths.iter().flat_map(|path| files_at(path)).filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+pub(super) fn total_bytes(paths: &[DiskPath]) -> u64 {
+    paths.iter().flat_map(files_at).filter_map(|file| Some(file.stat().ok()?.len_bytes)).sum()
 }
 
 /// Unlinks obsolete chains and run files immediately, and then frees their space gradually. Blocks while a snapshot
 /// transfer reads the files.
-pub(super) fn remove_gradually(paths: &[PathBuf]) {
+pub(super) fn remove_gradually(paths: &[DiskPath]) {
     let mut files = Vec::new();
     for path in paths {
         let large =
-            files_at(path).into_iter().filter(|file| file.metadata().is_ok_and(|found| found.len() > SHRINK_BYTES));
-        files.extend(large.filter_map(|file| OpenOptions::new().write(true).open(file).ok()));
+            files_at(path).into_iter().filter(|file| file.stat().is_ok_and(|found| found.len_bytes > SHRINK_BYTES));
+        files.extend(large.filter_map(|file| Some((file.open(OpenMode::Update).ok()?, path.volume()))));
         super::remove(path);
     }
-    for file in files {
+    for (file, volume) in files {
         // Closing the file frees whatever space `shrink` has not freed.
-        if let Err(error) = shrink(&file) {
+        if let Err(error) = shrink(&file, volume) {
             tracing::debug!("cannot truncate an old checkpoint file in steps, so it is freed at once: {error}");
         }
     }
@@ -70,21 +70,21 @@ pub(super) fn remove_gradually(paths: &[PathBuf]) {
 
 /// Truncates an unlinked file in steps. After each step it sleeps for as long as the step took, so that other writers
 /// can use the disk.
-fn shrink(file: &File) -> io::Result<()> {
-    let metadata = file.metadata()?;
+fn shrink(file: &OpenFile, volume: &dyn Volume) -> io::Result<()> {
+    let metadata = file.stat()?;
     // Do not truncate a file that another hard link still refers to, for example in a copy of the data directory.
-    if metadata.nlink() > 0 {
+    if metadata.links > 0 {
         return Ok(());
     }
     // Wait for readers to finish. Every `RunReader` holds a shared lock on its file.
-    file.lock()?;
-    let mut bytes = metadata.len();
+    file.lock(FileLocking::AwaitExclusive)?;
+    let mut bytes = metadata.len_bytes;
     while bytes > 0 {
         let began = Instant::now();
         bytes = bytes.saturating_sub(SHRINK_BYTES);
         file.set_len(bytes)?;
         file.sync_all()?;
-        std::thread::sleep(began.elapsed());
+        volume.pause(began.elapsed());
     }
     Ok(())
 }

@@ -5,12 +5,11 @@
 //! snapshots share are kept, and the other files are removed. The member's current state does not change until
 //! [`Staged::adopt`] is called.
 
-use std::fs::{File, OpenOptions};
-use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 
 use anyhow::{Context, Result, bail, ensure};
+use quorate_log::{DiskPath, OpenMode};
 use quorate_raft::types::{Index, SnapshotMeta};
 use quorate_state::snapshot::{self, ChunkDamage, RunPosition};
 use quorate_state::{ClusterVersion, Machine};
@@ -18,7 +17,7 @@ use quorate_state::{ClusterVersion, Machine};
 use super::files::FlushingFile;
 use super::load::{Claimed, NoMemoryToLoad, ResidentState};
 use super::received::LOADING;
-use super::{RUNS_MAX, RunFile, RunKind, Snapshots, beside, crash_point, decode_meta, load, remove_dir, sync_dir};
+use super::{RUNS_MAX, RunFile, RunKind, Snapshots, crash_point, decode_meta, load, remove_dir, sync_dir};
 
 /// Bytes written between flushes. One flush of gigabytes at the end would stall every log on the same disk.
 const FLUSH_BYTES: usize = 512 << 10;
@@ -51,12 +50,13 @@ struct RunProgress {
 }
 
 impl RunProgress {
-    /// Determines how much of `runs` is already on disk.
-    fn on_disk(dir: &Path, runs: &[RunFile]) -> Result<RunProgress> {
+    /// Determines how much of `runs` is already on the device.
+    fn on_disk(dir: &DiskPath, runs: &[RunFile]) -> Result<RunProgress> {
         let mut progress = RunProgress::default();
         for run in runs {
             let path = dir.join(run.name());
-            if !path.exists() {
+            // The earlier attempt may have ended before its flush. If this flush fails, the caller removes the file.
+            if !path.is_present()? || path.sync().is_err() {
                 break;
             }
             let (place, bytes) = load::verify(&path)?;
@@ -116,7 +116,8 @@ impl IncomingSnapshot {
         let dir = snapshots.incoming_dir();
         let mut slot = snapshots.slot();
         ensure!(!slot.is_staged, "another snapshot is waiting to be installed");
-        std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        snapshots.ensure_root()?;
+        dir.ensure_dir().with_context(|| format!("cannot create {}", dir.display()))?;
         let progress = match slot.kept.take() {
             Some(kept) => kept,
             None => RunProgress::on_disk(&dir, &runs)?,
@@ -172,11 +173,19 @@ impl IncomingSnapshot {
         // Clear the cached progress before writing. If the write fails and leaves a partial chunk, the next attempt
         // then rescans the disk.
         slot.kept = None;
-        file.append(chunk, FLUSH_BYTES).context("cannot write a snapshot")?;
+        let mut stored = file.append(chunk, FLUSH_BYTES).context("cannot write a snapshot");
+        if after.is_over {
+            stored =
+                stored.and_then(|()| crash_point()).and_then(|()| file.sync_all().context("cannot flush a snapshot"));
+        }
+        if file.has_failed_flush {
+            // The next attempt must not reuse the file, even if it cannot be removed.
+            slot.kept = Some(RunProgress { complete: self.progress.complete.clone(), next: None });
+            let _ = snapshots.incoming_dir().join(run.name()).remove_file();
+        }
+        stored?;
         (*place, *bytes) = (after, size);
         if after.is_over {
-            crash_point()?;
-            file.sync_all().context("cannot flush a snapshot")?;
             self.progress.complete.push(run.clone());
             self.progress.next = None;
         }
@@ -205,8 +214,7 @@ impl IncomingSnapshot {
         let (_, _, bytes) = self.progress.next.get_or_insert_with(|| (run.clone(), RunPosition::default(), 0));
         if self.file.is_none() || *bytes == 0 {
             let path = self.snapshots.incoming_dir().join(run.name());
-            let file = OpenOptions::new().create(true).append(true).open(&path);
-            let file = file.with_context(|| format!("cannot open {}", path.display()))?;
+            let file = path.open(OpenMode::Append).with_context(|| format!("cannot open {}", path.display()))?;
             file.set_len(*bytes)?;
             self.file = Some(FlushingFile::new(file));
         }
@@ -243,12 +251,12 @@ impl IncomingSnapshot {
     fn read_back(&self, is_memory_short: &(dyn Fn(u64) -> bool + Sync)) -> Result<Machine> {
         let dir = self.snapshots.incoming_dir();
         crash_point()?;
-        File::create(dir.join(LOADING)).context("cannot mark a snapshot as complete")?;
+        dir.join(LOADING).open(OpenMode::Overwrite).context("cannot mark a snapshot as complete")?;
         sync_dir(&dir)?;
         let view = self.snapshots.live.get().map(|live| live.view());
         let resident = view.as_deref().map(|view| ResidentState { view, is_memory_short });
         let restored = load::exactly(&dir, &self.runs, resident).context("the snapshot received is damaged")?;
-        std::fs::remove_file(dir.join(LOADING)).context("cannot mark a snapshot as loaded")?;
+        dir.join(LOADING).remove_file().context("cannot mark a snapshot as loaded")?;
         if decode_meta(restored.meta)? != self.meta || restored.machine.applied_index() != self.meta.index {
             bail!("the received snapshot is not the one that the sender announced");
         }
@@ -270,15 +278,13 @@ fn check_runs(meta: &SnapshotMeta, runs: &[RunFile]) -> Result<()> {
 }
 
 /// Removes the files that are not part of `progress`.
-fn remove_all_but(dir: &Path, progress: &RunProgress) -> Result<()> {
+fn remove_all_but(dir: &DiskPath, progress: &RunProgress) -> Result<()> {
     let mut kept: Vec<String> = progress.complete.iter().map(RunFile::name).collect();
     kept.extend(progress.next.iter().map(|(run, _, _)| run.name()));
-    for entry in std::fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))? {
-        let path = entry?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if !kept.iter().any(|kept| kept == name) {
+    for path in dir.list().with_context(|| format!("cannot list {}", dir.display()))? {
+        if !kept.iter().any(|kept| kept == path.name()) {
             crash_point()?;
-            std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
+            path.remove_file().with_context(|| format!("cannot remove {}", path.display()))?;
         }
     }
     Ok(())
@@ -298,11 +304,11 @@ impl Snapshots {
     /// Removes an unfinished transfer that the member no longer needs, because it has reached `applied` from the log.
     pub fn discard_abandoned(&self, applied: Index) -> Result<()> {
         let dir = self.incoming_dir();
-        if self.is_receiving() || !dir.exists() {
+        if self.is_receiving() || !dir.is_present()? {
             return Ok(());
         }
         let mut slot = self.slot();
-        if !slot.is_in_use() && Claimed::list(&dir)?.and_then(|chain| chain.end()).is_none_or(|end| end <= applied) {
+        if !slot.is_in_use() && Claimed::list(&dir)?.last().and_then(Claimed::end).is_none_or(|end| end <= applied) {
             slot.kept = None;
             remove_dir(&dir)?;
         }
@@ -338,7 +344,7 @@ impl Staged {
 
     /// Replaces the current checkpoint with this snapshot. Durable on return.
     pub fn adopt(mut self) -> Result<Machine> {
-        let incoming: PathBuf = self.snapshots.incoming_dir();
+        let incoming = self.snapshots.incoming_dir();
         let runs = std::mem::take(&mut self.runs);
         let state_bytes = self.machine.as_ref().map_or(0, Machine::size_bytes);
         if !self.snapshots.put_in_place(&incoming, self.meta.clone(), runs, state_bytes)? {
@@ -357,7 +363,7 @@ impl Drop for Staged {
         }
         // Clean up in the background, because this value is dropped on the driver thread, which must not block on the
         // disk.
-        beside(move || {
+        self.snapshots.beside(move || {
             if let Err(error) = remove_dir(&snapshots.incoming_dir()) {
                 tracing::warn!("cannot remove an unused snapshot: {error:#}");
             }

@@ -1,14 +1,14 @@
 //! Reads checkpoint chains. A chain can be read chunk by chunk, or decoded in parallel to build a state machine.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, ErrorKind, Read, Seek};
-use std::path::{Path, PathBuf};
+use std::ops::ControlFlow;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use quorate_log::{DiskPath, FileLocking, OpenFile, OpenMode, Volume};
 use quorate_state::snapshot::{self, CHUNK_HEADER_BYTES, ChunkHeader, DecodedChunk, RunPosition};
 use quorate_state::{Machine, RestoreError, RestoredMachine, Restorer, RunEnd, View};
 
@@ -23,22 +23,32 @@ const READ_AHEAD_MAX: usize = 16;
 /// its state.
 const BYTES_PER_SLOT: u64 = 32 << 20;
 
+/// A chain of up to this size is loaded without threads, which also keeps the simulator deterministic.
+const SEQUENTIAL_BYTES_MAX: u64 = 2 << 20;
+
 /// Reads the chunks of a run file sequentially. It checks their lengths but not their checksums.
 #[derive(Debug)]
 pub struct RunReader {
-    file: File,
+    file: OpenFile,
     place: RunPosition,
 }
 
 impl RunReader {
-    pub fn open(path: &Path) -> Result<RunReader> {
+    pub fn open(path: &DiskPath) -> Result<RunReader> {
         #[cfg(test)]
-        super::testing::read_point(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+        super::testing::read_point(path.as_ref()).with_context(|| format!("cannot read {}", path.display()))?;
+        let file = path.open(OpenMode::Read).with_context(|| format!("cannot open {}", path.display()))?;
         // Take a shared lock, which makes the gradual removal of this file wait for the reader. If the lock cannot be
         // taken, a concurrent removal may make the read fail.
-        let _ = file.try_lock_shared();
+        let _ = file.lock(FileLocking::TryShared);
         Ok(RunReader { file, place: RunPosition::default() })
+    }
+
+    /// Like [`RunReader::open`], but bypasses what the page cache holds.
+    fn open_uncached(path: &DiskPath) -> Result<RunReader> {
+        let reader = RunReader::open(path)?;
+        reader.file.evict()?;
+        Ok(reader)
     }
 
     /// Rewinds to the first chunk.
@@ -59,13 +69,12 @@ impl RunReader {
     /// The next chunk, or none at the end of the file.
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>> {
         let Some((head, bytes)) = self.next_head()? else { return Ok(None) };
-        let mut chunk = Vec::with_capacity(head.chunk_bytes());
-        chunk.extend_from_slice(&bytes);
-        let read = (&self.file).take(head.body_bytes as u64).read_to_end(&mut chunk)?;
-        if read != head.body_bytes {
-            bail!("the run ends within a chunk");
+        let mut chunk = vec![0; head.chunk_bytes()];
+        chunk[..CHUNK_HEADER_BYTES].copy_from_slice(&bytes);
+        match self.file.read_exact(&mut chunk[CHUNK_HEADER_BYTES..]) {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => bail!("the run ends within a chunk"),
+            read => Ok(read.map(|()| Some(chunk))?),
         }
-        Ok(Some(chunk))
     }
 
     fn next_head(&mut self) -> Result<Option<(ChunkHeader, [u8; CHUNK_HEADER_BYTES])>> {
@@ -88,8 +97,8 @@ impl RunReader {
 }
 
 /// Returns the position and byte offset after the last valid chunk of a run file.
-pub(super) fn verify(path: &Path) -> Result<(RunPosition, u64)> {
-    let mut reader = RunReader::open(path)?;
+pub(super) fn verify(path: &DiskPath) -> Result<(RunPosition, u64)> {
+    let mut reader = RunReader::open_uncached(path)?;
     let (mut place, mut bytes) = (RunPosition::default(), 0);
     while let Ok(Some(chunk)) = reader.next_chunk() {
         if snapshot::check(&chunk).is_err() {
@@ -105,7 +114,7 @@ pub(super) fn verify(path: &Path) -> Result<(RunPosition, u64)> {
 /// it.
 #[derive(Debug)]
 pub(super) struct OtherFormat {
-    path: PathBuf,
+    path: DiskPath,
     version: u8,
 }
 
@@ -123,9 +132,9 @@ impl std::fmt::Display for OtherFormat {
 
 impl std::error::Error for OtherFormat {}
 
-fn of_other_format(path: &Path) -> Option<OtherFormat> {
+fn of_other_format(path: &DiskPath) -> Option<OtherFormat> {
     let mut bytes = Vec::new();
-    File::open(path).ok()?.take(snapshot::CHUNK_BYTES_MAX as u64).read_to_end(&mut bytes).ok()?;
+    path.open(OpenMode::Read).ok()?.take(snapshot::CHUNK_BYTES_MAX as u64).read_to_end(&mut bytes).ok()?;
     let version = snapshot::other_format(&bytes)?;
     Some(OtherFormat { path: path.to_owned(), version })
 }
@@ -134,17 +143,17 @@ fn of_other_format(path: &Path) -> Option<OtherFormat> {
 /// have not been verified.
 #[derive(Clone, Debug)]
 pub(super) struct Claimed {
-    dir: PathBuf,
+    dir: DiskPath,
     runs: Vec<Named>,
 }
 
 impl Claimed {
-    /// Lists the run files in `dir`. Returns `None` if there is no full run file, because incremental run files cannot
-    /// be loaded without it.
-    pub(super) fn list(dir: &Path) -> io::Result<Option<Claimed>> {
+    /// Returns one chain for each full run file in `dir`, ordered by the index of that file. There are several after a
+    /// crash during a rebase or a rewrite.
+    pub(super) fn list(dir: &DiskPath) -> io::Result<Vec<Claimed>> {
         let (mut wholes, mut runs) = (Vec::new(), Vec::new());
-        for entry in std::fs::read_dir(dir)? {
-            let path = entry?.path();
+        // The names sort by index.
+        for path in dir.list()? {
             match parse_name(&path) {
                 Some((RunKind::Whole, end)) => wholes.push((end, path)),
                 Some((RunKind::Changes, end)) => runs.push((end, path)),
@@ -152,12 +161,27 @@ impl Claimed {
                 None => {}
             }
         }
-        // A crash during a rebase leaves the runs that the newest base replaces.
-        let Some(whole) = wholes.into_iter().max_by_key(|(end, _)| end.index) else { return Ok(None) };
-        runs.retain(|(end, _)| end.index > whole.0.index);
-        runs.sort_unstable_by_key(|(end, _)| end.index);
-        runs.insert(0, whole);
-        Ok(Some(Claimed { dir: dir.to_owned(), runs }))
+        let chain_of = |whole: &Named| {
+            let later = runs.iter().filter(|(end, _)| end.index > whole.0.index);
+            Claimed { dir: dir.clone(), runs: [whole].into_iter().chain(later).cloned().collect() }
+        };
+        Ok(wholes.iter().map(chain_of).collect())
+    }
+
+    /// Follows each run's predecessor from the newest run backward, and drops the runs that this passes over. Such a run
+    /// remains from a checkpoint that failed after its file got its name. Returns whether there was one.
+    fn drop_unused_runs(&mut self) -> bool {
+        let (count, mut at) = (self.runs.len(), self.runs.len() - 1);
+        while at > 1
+            && let Some(wanted) = predecessor(&self.runs[at].1)
+        {
+            // A base run has the index of the run that it replaces, but another checksum.
+            let base = (self.runs[0].0.index == wanted.index).then_some(0);
+            let Some(found) = self.runs[..at].iter().position(|(end, _)| *end == wanted).or(base) else { break };
+            self.runs.drain(found + 1..at);
+            at = found;
+        }
+        self.runs.len() < count
     }
 
     /// The log index at which the checkpoint chain ends.
@@ -179,7 +203,11 @@ impl Claimed {
     /// Returns the position of the first unreadable run file and its error. If every file is readable on its own,
     /// returns the position of the last file together with `error`.
     fn find_bad(&self, error: anyhow::Error) -> (usize, anyhow::Error) {
-        let bad = self.runs.iter().enumerate().find_map(|(at, run)| Some((at, check(run).err()?)));
+        let bad = self
+            .runs
+            .iter()
+            .enumerate()
+            .find_map(|(at, run)| Some((at, check(run, |_| ControlFlow::Continue(())).err()?)));
         bad.unwrap_or((self.runs.len() - 1, error))
     }
 }
@@ -187,7 +215,7 @@ impl Claimed {
 /// A checkpoint run file that could not be read. The file is left in place.
 #[derive(Debug)]
 pub struct Unreadable {
-    pub path: PathBuf,
+    pub path: DiskPath,
     pub error: anyhow::Error,
     /// The failure was an I/O error, so it may be temporary and the file may be intact.
     pub may_pass: bool,
@@ -205,16 +233,23 @@ fn is_of_disk(error: &anyhow::Error) -> bool {
     causes.any(|cause| cause.kind() != ErrorKind::UnexpectedEof)
 }
 
-/// Verifies every chunk of a run file.
-fn check((end, path): &Named) -> Result<()> {
-    let mut reader = RunReader::open(path)?;
+fn predecessor(path: &DiskPath) -> Option<RunEnd> {
+    snapshot::decode(&RunReader::open(path).ok()?.next_chunk().ok()??, 0).ok()?.follows()
+}
+
+/// Verifies every chunk of a run file on the device, and passes its size to `pace`.
+pub(super) fn check((end, path): &Named, mut pace: impl FnMut(u64) -> ControlFlow<()>) -> Result<ControlFlow<()>> {
+    let mut reader = RunReader::open_uncached(path)?;
     while let Some(chunk) = reader.next_chunk()? {
         snapshot::check(&chunk)?;
+        if pace(chunk.len() as u64).is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
     }
     if !reader.place.is_over || reader.place.crc != end.crc {
         bail!("the checkpoint file is incomplete or does not match the checksum in its name");
     }
-    Ok(())
+    Ok(ControlFlow::Continue(()))
 }
 
 /// The retry policy for failed reads at startup: the number of retries and the first delay, which doubles each time.
@@ -225,11 +260,11 @@ pub(super) struct ReadRetries {
 }
 
 impl ReadRetries {
-    fn wait(&mut self) -> bool {
+    fn wait(&mut self, volume: &dyn Volume) -> bool {
         if self.tries == 0 {
             return false;
         }
-        std::thread::sleep(self.pause);
+        volume.pause(self.pause);
         *self = ReadRetries { tries: self.tries - 1, pause: 2 * self.pause };
         true
     }
@@ -257,12 +292,15 @@ pub(super) fn newest(mut chains: Vec<Claimed>, mut retries: ReadRetries) -> Resu
         if let Some(other) = chain.runs.iter().find_map(|(_, path)| of_other_format(path)) {
             return Err(other.into());
         }
+        if chain.drop_unused_runs() {
+            continue;
+        }
         if is_undecodable(&error) {
             let what = format!("the checkpoint in {} ({})", chain.dir.display(), error.root_cause());
             bail!(why_undecodable(&what));
         }
         let lacks_runs = matches!(error.downcast_ref(), Some(RestoreError::IncompleteBase { .. }));
-        if lacks_runs && unreadable.iter().any(|run| run.path.starts_with(&chain.dir)) {
+        if lacks_runs && unreadable.iter().any(|run| run.path.parent() == chain.dir) {
             // The base is intact, and the run that it needs has been reported.
             chain.runs.clear();
             continue;
@@ -270,7 +308,7 @@ pub(super) fn newest(mut chains: Vec<Claimed>, mut retries: ReadRetries) -> Resu
         let (at, error) = if lacks_runs { (0, error) } else { chain.find_bad(error) };
         let path = chain.runs[at].1.clone();
         let may_pass = is_of_disk(&error);
-        if may_pass && retries.wait() {
+        if may_pass && retries.wait(path.volume()) {
             tracing::warn!("{} cannot be read, trying again: {error:#}", path.display());
             continue;
         }
@@ -296,14 +334,18 @@ pub(super) struct ResidentState<'a> {
 pub struct NoMemoryToLoad;
 
 /// Loads the state from exactly the listed run files in `dir`.
-pub(super) fn exactly(dir: &Path, runs: &[RunFile], resident: Option<ResidentState<'_>>) -> Result<RestoredMachine> {
+pub(super) fn exactly(
+    dir: &DiskPath,
+    runs: &[RunFile],
+    resident: Option<ResidentState<'_>>,
+) -> Result<RestoredMachine> {
     let named = |run: &RunFile| (run.end, dir.join(run.name()));
     let (whole, changes) = runs.split_first().context("a snapshot without runs")?;
     let changes: Vec<_> = changes.iter().map(named).collect();
     Ok(load(&named(whole), &changes, resident)?.0)
 }
 
-type Named = (RunEnd, PathBuf);
+type Named = (RunEnd, DiskPath);
 
 /// Loads a checkpoint chain in parallel. One thread reads chunks, several threads decode them, and the calling thread
 /// builds the state machine.
@@ -312,41 +354,55 @@ fn load(
     changes: &[Named],
     resident: Option<ResidentState<'_>>,
 ) -> Result<(RestoredMachine, Vec<RunFile>)> {
-    let bytes: u64 = changes.iter().chain([whole]).filter_map(|(_, path)| Some(path.metadata().ok()?.len())).sum();
+    let bytes: u64 = changes.iter().chain([whole]).filter_map(|(_, path)| Some(path.stat().ok()?.len_bytes)).sum();
+    if bytes <= SEQUENTIAL_BYTES_MAX {
+        let mut chunks = Vec::new();
+        let runs = read(whole, changes, |chunk| {
+            chunks.push(chunk);
+            true
+        });
+        return conclude(build(chunks.into_iter().map(|chunk| decode_one(chunk, resident)), resident), runs);
+    }
     let slots = usize::try_from(bytes / BYTES_PER_SLOT).unwrap_or(usize::MAX).clamp(1, READ_AHEAD_MAX);
     let decoders = std::thread::available_parallelism().map_or(1, usize::from).min(DECODERS_MAX).min(slots);
     let (chunks, to_decode) = sync_channel(slots);
     let to_decode = Mutex::new(to_decode);
     let (decoded, done) = sync_channel(slots);
     std::thread::scope(|scope| {
-        let reader = scope.spawn(move || read(whole, changes, &chunks));
+        let reader = scope.spawn(move || read(whole, changes, |chunk| chunks.send(chunk).is_ok()));
         let to_decode = &to_decode;
         for _ in 0..decoders {
             let decoded = decoded.clone();
             scope.spawn(move || decode(to_decode, &decoded, resident));
         }
         drop(decoded);
-        let restored = build(&done, resident);
+        let restored = build(done.iter(), resident);
         // Closing the channel stops any threads that are still running.
         drop(done);
         let runs = reader.join().map_err(|_| anyhow::anyhow!("the reading thread panicked"))?;
-        let (restored, mut runs) = match (restored, runs) {
-            (Ok(restored), Ok(runs)) => (restored, runs),
-            (Err(error), Ok(_)) | (Ok(_), Err(error)) => return Err(error),
-            // Report the reader's I/O error. The restore failed only because that error truncated its input.
-            (Err(_), Err(error)) if is_of_disk(&error) => return Err(error),
-            (Err(refused), Err(error)) => return Err(refused.context(error)),
-        };
-        // The files were read from newest to oldest.
-        runs.reverse();
-        Ok((restored, runs))
+        conclude(restored, runs)
     })
+}
+
+/// Combines the results of building the state and of reading the files.
+fn conclude(restored: Result<RestoredMachine>, runs: Result<Vec<RunFile>>) -> Result<(RestoredMachine, Vec<RunFile>)> {
+    let (restored, mut runs) = match (restored, runs) {
+        (Ok(restored), Ok(runs)) => (restored, runs),
+        (Err(error), Ok(_)) | (Ok(_), Err(error)) => return Err(error),
+        // Report the reader's I/O error. The restore failed only because that error truncated its input.
+        (Err(_), Err(error)) if is_of_disk(&error) => return Err(error),
+        (Err(refused), Err(error)) => return Err(refused.context(error)),
+    };
+    // The files were read from newest to oldest.
+    runs.reverse();
+    Ok((restored, runs))
 }
 
 /// A chunk with its sequence number, counted across all run files.
 type Numbered<T> = (u64, T);
 
-fn read(whole: &Named, changes: &[Named], chunks: &SyncSender<Numbered<Vec<u8>>>) -> Result<Vec<RunFile>> {
+/// Passes each chunk to `take`, which returns whether it wants more.
+fn read(whole: &Named, changes: &[Named], mut take: impl FnMut(Numbered<Vec<u8>>) -> bool) -> Result<Vec<RunFile>> {
     let mut runs = Vec::new();
     let mut number = 0;
     for (end, path) in changes.iter().rev().chain([whole]) {
@@ -354,7 +410,7 @@ fn read(whole: &Named, changes: &[Named], chunks: &SyncSender<Numbered<Vec<u8>>>
         let mut bytes = 0;
         while let Some(chunk) = reader.next_chunk().with_context(|| format!("in {}", path.display()))? {
             bytes += chunk.len() as u64;
-            if chunks.send((number, chunk)).is_err() {
+            if !take((number, chunk)) {
                 bail!("stopped reading the checkpoint because an earlier chunk was rejected");
             }
             number += 1;
@@ -369,6 +425,17 @@ fn read(whole: &Named, changes: &[Named], chunks: &SyncSender<Numbered<Vec<u8>>>
     Ok(runs)
 }
 
+fn decode_one(
+    (number, chunk): Numbered<Vec<u8>>,
+    resident: Option<ResidentState<'_>>,
+) -> Numbered<Result<DecodedChunk, RestoreError>> {
+    let mut result = snapshot::decode(&chunk, u32::try_from(number).unwrap_or(u32::MAX));
+    if let (Ok(records), Some(resident)) = (&mut result, resident) {
+        records.share_with(resident.view);
+    }
+    (number, result)
+}
+
 fn decode(
     chunks: &Mutex<Receiver<Numbered<Vec<u8>>>>,
     decoded: &SyncSender<Numbered<Result<DecodedChunk, RestoreError>>>,
@@ -376,12 +443,8 @@ fn decode(
 ) {
     loop {
         let next = chunks.lock().unwrap_or_else(PoisonError::into_inner).recv();
-        let Ok((number, chunk)) = next else { return };
-        let mut result = snapshot::decode(&chunk, u32::try_from(number).unwrap_or(u32::MAX));
-        if let (Ok(records), Some(resident)) = (&mut result, resident) {
-            records.share_with(resident.view);
-        }
-        if decoded.send((number, result)).is_err() {
+        let Ok(chunk) = next else { return };
+        if decoded.send(decode_one(chunk, resident)).is_err() {
             // Drain the channel so that the reader does not block forever.
             while chunks.lock().unwrap_or_else(PoisonError::into_inner).recv().is_ok() {}
             return;
@@ -390,13 +453,13 @@ fn decode(
 }
 
 fn build(
-    decoded: &Receiver<Numbered<Result<DecodedChunk, RestoreError>>>,
+    decoded: impl Iterator<Item = Numbered<Result<DecodedChunk, RestoreError>>>,
     resident: Option<ResidentState<'_>>,
 ) -> Result<RestoredMachine> {
     let mut restorer = Restorer::default();
     let mut early = BTreeMap::new();
     let mut next = 0;
-    while let Ok((number, result)) = decoded.recv() {
+    for (number, result) in decoded {
         if resident.is_some_and(|resident| (resident.is_memory_short)(resident.view.size_bytes())) {
             return Err(NoMemoryToLoad.into());
         }

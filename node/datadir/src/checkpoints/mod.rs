@@ -24,15 +24,13 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-use std::fs::File;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::{Bytes, BytesMut};
+use quorate_log::{DiskPath, OpenMode, unless_absent};
 use quorate_member::checkpointing::CheckpointCosts;
 use quorate_raft::codec::{decode_snapshot_meta, encode_snapshot_meta};
 use quorate_raft::types::{Index, SnapshotMeta};
@@ -67,6 +65,13 @@ pub struct Checkpoint {
     /// All changes after `since`.
     pub changes: Vec<KeyValue>,
     pub pace: CheckpointPace,
+}
+
+impl Checkpoint {
+    /// A checkpoint that starts a new chain.
+    pub fn full(meta: SnapshotMeta, view: View) -> Checkpoint {
+        Checkpoint { meta, view, since: None, changes: Vec::new(), pace: CheckpointPace::default() }
+    }
 }
 
 /// A loaded state and its log position.
@@ -110,22 +115,23 @@ fn name_of(kind: RunKind, end: RunEnd) -> String {
 }
 
 /// Parses the name of a run file. Returns the file's kind (full or incremental), and its final log index and checksum.
-fn parse_name(path: &Path) -> Option<(RunKind, RunEnd)> {
-    let kind = match path.extension()?.to_str()? {
+fn parse_name(path: &DiskPath) -> Option<(RunKind, RunEnd)> {
+    let (stem, extension) = path.name().rsplit_once('.')?;
+    let kind = match extension {
         "whole" => RunKind::Whole,
         "changes" => RunKind::Changes,
         _ => return None,
     };
-    let (index, crc) = path.file_stem()?.to_str()?.split_once('-')?;
+    let (index, crc) = stem.split_once('-')?;
     Some((kind, RunEnd { index: index.parse().ok()?, crc: u32::from_str_radix(crc, 16).ok()? }))
 }
 
 /// Returns the log index of the newest checkpoint in `root`, or 0 if there is no checkpoint. The index is taken from
 /// the file names, so the checkpoint need not be readable.
-pub(crate) fn newest_named_index(root: &Path) -> std::io::Result<u64> {
+pub(crate) fn newest_named_index(root: &DiskPath) -> std::io::Result<u64> {
     let mut newest = 0;
     for dir in dirs(root, is_chain)? {
-        newest = newest.max(Claimed::list(&dir)?.and_then(|chain| chain.end()).unwrap_or(0));
+        newest = newest.max(Claimed::list(&dir)?.last().and_then(Claimed::end).unwrap_or(0));
     }
     Ok(newest)
 }
@@ -133,7 +139,7 @@ pub(crate) fn newest_named_index(root: &Path) -> std::io::Result<u64> {
 /// A checkpoint on disk: one full run file, followed by any incremental run files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chain {
-    pub dir: PathBuf,
+    pub dir: DiskPath,
     pub meta: SnapshotMeta,
     /// The run files of the checkpoint, with the full run first.
     pub runs: Vec<RunFile>,
@@ -148,7 +154,7 @@ pub struct Chain {
 
 impl Chain {
     /// Creates a checkpoint chain. `state_bytes` is the size of the state that is loaded from `runs`.
-    fn new(dir: PathBuf, meta: SnapshotMeta, runs: Vec<RunFile>, state_bytes: u64) -> Chain {
+    fn new(dir: DiskPath, meta: SnapshotMeta, runs: Vec<RunFile>, state_bytes: u64) -> Chain {
         let stored_bytes = state_bytes.max(runs.iter().map(|run| run.bytes).sum());
         Chain { dir, meta, runs, stored_bytes, increments: Vec::new(), is_damaged: false }
     }
@@ -165,10 +171,11 @@ impl Chain {
 /// The directory of checkpoints.
 #[derive(Debug)]
 pub struct Snapshots {
-    root: PathBuf,
+    root: DiskPath,
     chunk_bytes: usize,
     current: Mutex<Option<Chain>>,
-    /// Whether a run file or directory that was unreadable at startup is still on disk.
+    /// Whether the directory may hold files that were unreadable at startup, or that a failed step has left. The next
+    /// checkpoint then starts a new chain.
     has_unreadable: AtomicBool,
     /// Held while the current chain is extended or replaced.
     swap: Mutex<()>,
@@ -183,18 +190,17 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// Opens the directory and loads the newest state that can be read. Removes nothing: see [`Snapshots::tidy`].
-    pub fn open(root: PathBuf) -> Result<Opened> {
+    /// Opens the directory and loads the newest state that can be read. Changes nothing: see [`Snapshots::tidy`].
+    pub fn open(root: DiskPath) -> Result<Opened> {
         Snapshots::open_with_chunk_bytes(root, CHUNK_BYTES)
     }
 
     /// Like [`Snapshots::open`], but new checkpoints are written in chunks of the given size.
-    pub fn open_with_chunk_bytes(root: PathBuf, chunk_bytes: usize) -> Result<Opened> {
+    pub fn open_with_chunk_bytes(root: DiskPath, chunk_bytes: usize) -> Result<Opened> {
         Snapshots::open_with(root, chunk_bytes, TIME_ALLOWED)
     }
 
-    fn open_with(root: PathBuf, chunk_bytes: usize, retries: ReadRetries) -> Result<Opened> {
-        std::fs::create_dir_all(&root).with_context(|| format!("cannot create {}", root.display()))?;
+    fn open_with(root: DiskPath, chunk_bytes: usize, retries: ReadRetries) -> Result<Opened> {
         let (mut claimed, mut unreadable) = (Vec::new(), Vec::new());
         for dir in dirs(&root, is_chain).with_context(|| format!("cannot list {}", root.display()))? {
             match Claimed::list(&dir) {
@@ -212,7 +218,7 @@ impl Snapshots {
         Ok(Opened { snapshots, loaded, unreadable })
     }
 
-    fn new(root: PathBuf, chunk_bytes: usize, current: Option<Chain>, has_unreadable: bool) -> Arc<Snapshots> {
+    fn new(root: DiskPath, chunk_bytes: usize, current: Option<Chain>, has_unreadable: bool) -> Arc<Snapshots> {
         Arc::new(Snapshots {
             root,
             chunk_bytes,
@@ -231,6 +237,12 @@ impl Snapshots {
         self.live.get_or_init(|| live);
     }
 
+    /// Makes the names of the loaded chain durable, because the previous process may have ended after a rename. Call
+    /// this before anything relies on the chain.
+    pub fn sync_names(&self) -> Result<()> {
+        self.newest().map_or(Ok(()), |chain| sync_dir(&chain.dir).and_then(|()| sync_dir(&self.root)))
+    }
+
     /// Removes unfinished files and older checkpoint chains. Call this once the member has decided to use the loaded
     /// state. If any checkpoint data was unreadable, the other chains are kept until a newer state is durable.
     pub fn tidy(&self) {
@@ -239,7 +251,7 @@ impl Snapshots {
             unfinished.extend(dirs(&chain.dir, is_unfinished).unwrap_or_default());
         }
         // Remove unfinished files synchronously, because the next checkpoint may reuse their names.
-        unfinished.iter().for_each(|path| remove(path));
+        unfinished.iter().for_each(remove);
         if !self.has_unreadable.load(Ordering::Relaxed) {
             self.remove_others();
         }
@@ -268,11 +280,22 @@ impl Snapshots {
         self.swap.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn incoming_dir(&self) -> PathBuf {
+    /// Runs slow cleanup work on a detached thread.
+    pub fn beside(&self, work: impl FnOnce() + Send + 'static) {
+        if let Err(error) = self.root.volume().detach(Box::new(work)) {
+            tracing::warn!("cannot start a cleanup thread: {error}");
+        }
+    }
+
+    fn ensure_root(&self) -> Result<()> {
+        self.root.ensure_dir().with_context(|| format!("cannot create {}", self.root.display()))
+    }
+
+    fn incoming_dir(&self) -> DiskPath {
         self.root.join(INCOMING)
     }
 
-    fn chain_dir(&self, index: Index) -> PathBuf {
+    fn chain_dir(&self, index: Index) -> DiskPath {
         self.root.join(format!("{index:020}"))
     }
 
@@ -285,12 +308,9 @@ impl Snapshots {
         for other in dirs(&self.root, is_chain).unwrap_or_default().into_iter().filter(|other| *other != current.dir) {
             set_aside(&other, &mut aside);
         }
-        // A rebase leaves the replaced runs in the directory of the current chain.
-        let is_replaced = |path: &Path| {
-            let first = &current.runs[0];
-            parse_name(path)
-                .is_some_and(|(kind, end)| end.index <= first.end.index && (kind, end) != (first.kind, first.end))
-        };
+        // A rebase, a rewrite and a failed checkpoint leave unused runs in the directory of the current chain.
+        let is_replaced =
+            |path: &DiskPath| parse_name(path).is_some() && current.runs.iter().all(|run| run.name() != path.name());
         let replaced = dirs(&current.dir, is_replaced).unwrap_or_default();
         // The previous process may have been killed before the name of the base was durable.
         if !replaced.is_empty() && sync_dir(&current.dir).is_ok() {
@@ -299,7 +319,7 @@ impl Snapshots {
         if !aside.is_empty() {
             let (bytes, retiring_bytes) = (files::total_bytes(&aside), self.retiring_bytes.clone());
             retiring_bytes.fetch_add(bytes, Ordering::Relaxed);
-            beside(move || {
+            self.beside(move || {
                 files::remove_gradually(&aside);
                 retiring_bytes.fetch_sub(bytes, Ordering::Relaxed);
             });
@@ -373,11 +393,17 @@ impl Snapshots {
         drop(view);
         let run = self.write_run(&temporary, RunKind::Changes, meta.index, chunks, &pace).inspect_err(|_| {
             // Free the space now, since the volume may be full. If this fails, the next start removes the file.
-            let _ = std::fs::remove_file(&temporary);
+            let _ = temporary.remove_file();
         })?;
         crash_point()?;
         let _swap = self.swap();
-        durable_file::rename_durably(&temporary, &chain.dir.join(run.name())).context("cannot rename a checkpoint")?;
+        let named = chain.dir.join(run.name());
+        durable_file::rename_durably(&temporary, &named).context("cannot rename a checkpoint").inspect_err(|_| {
+            // The file may have its name by now, but the next run will follow the same predecessor.
+            if unless_absent(named.remove_file()).is_err() {
+                self.has_unreadable.store(true, Ordering::Relaxed);
+            }
+        })?;
         let mut current = self.current();
         match current.as_mut().filter(|current| current.end() == chain.end()) {
             Some(current) => {
@@ -394,9 +420,9 @@ impl Snapshots {
     fn begin(&self, checkpoint: Checkpoint) -> Result<bool> {
         let Checkpoint { meta, view, pace, .. } = checkpoint;
         let temporary = self.root.join("checkpoint.tmp");
-        self.restore_root()?;
+        self.ensure_root()?;
         remove_dir(&temporary)?;
-        std::fs::create_dir(&temporary).with_context(|| format!("cannot create {}", temporary.display()))?;
+        temporary.create_dir().with_context(|| format!("cannot create {}", temporary.display()))?;
         let chunks = view.snapshot_chunks(&encode_meta(&meta));
         let part = temporary.join("whole.tmp");
         let run = self.write_run(&part, RunKind::Whole, meta.index, chunks, &pace).inspect_err(|_| {
@@ -413,20 +439,21 @@ impl Snapshots {
 
     /// Replaces the current chain with the durable chain in `from`. Returns false if the current chain is at least as
     /// new.
-    fn put_in_place(&self, from: &Path, meta: SnapshotMeta, runs: Vec<RunFile>, state_bytes: u64) -> Result<bool> {
+    fn put_in_place(&self, from: &DiskPath, meta: SnapshotMeta, runs: Vec<RunFile>, state_bytes: u64) -> Result<bool> {
         {
             let _swap = self.swap();
             if self.current().as_ref().is_some_and(|chain| chain.meta.index >= meta.index) {
                 return Ok(false);
             }
             let dir = self.chain_dir(meta.index);
-            // A chain directory can already exist at this index only if it was unreadable at startup, since it would
-            // otherwise be the current chain. Removing that directory is safe, because the log still has the entries
-            // that it covered.
+            // A chain directory can already exist at this index only if it was unreadable at startup or a failed step
+            // has left it, since it would otherwise be the current chain. The member does not rely on it.
             remove_dir(&dir)?;
             crash_point()?;
             durable_file::rename_durably(from, &dir)
-                .with_context(|| format!("cannot rename a checkpoint to {}", dir.display()))?;
+                .with_context(|| format!("cannot rename a checkpoint to {}", dir.display()))
+                // The rename may have taken effect, and the next attempt needs the space.
+                .inspect_err(|_| drop(remove_dir(&dir)))?;
             crash_point()?;
             *self.current() = Some(Chain::new(dir, meta, runs, state_bytes));
             self.has_unreadable.store(false, Ordering::Relaxed);
@@ -437,13 +464,13 @@ impl Snapshots {
 
     fn write_run(
         &self,
-        path: &Path,
+        path: &DiskPath,
         kind: RunKind,
         index: Index,
         chunks: SnapshotChunks,
         pace: &CheckpointPace,
     ) -> Result<RunFile> {
-        let file = File::create(path).with_context(|| format!("cannot create {}", path.display()))?;
+        let file = path.open(OpenMode::Overwrite).with_context(|| format!("cannot create {}", path.display()))?;
         let mut file = FlushingFile::new(file);
         let mut chunks = chunks.of_bytes(self.chunk_bytes);
         let mut bytes = 0;
@@ -453,7 +480,7 @@ impl Snapshots {
             bytes += chunk.len() as u64;
             pace.add_written(chunk.len() as u64);
             if let Some(pause) = pace.take_pause() {
-                std::thread::sleep(pause);
+                path.volume().pause(pause);
             }
         }
         file.sync_all()?;
@@ -477,56 +504,43 @@ fn decode_meta(mut bytes: Bytes) -> Result<SnapshotMeta> {
 }
 
 /// The sorted entries of a directory that match `is_wanted`.
-fn dirs(root: &Path, is_wanted: impl Fn(&Path) -> bool) -> std::io::Result<Vec<PathBuf>> {
-    let mut found = std::fs::read_dir(root)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
-    found.retain(|path| is_wanted(path));
-    found.sort_unstable();
+fn dirs(root: &DiskPath, is_wanted: impl Fn(&DiskPath) -> bool) -> std::io::Result<Vec<DiskPath>> {
+    let mut found = unless_absent(root.list())?.unwrap_or_default();
+    found.retain(is_wanted);
     Ok(found)
 }
 
-fn is_chain(path: &Path) -> bool {
-    path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.parse::<Index>().is_ok())
+fn is_chain(path: &DiskPath) -> bool {
+    path.name().parse::<Index>().is_ok()
 }
 
-fn is_unfinished(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == UNFINISHED)
+fn is_unfinished(path: &DiskPath) -> bool {
+    path.as_ref().extension().is_some_and(|extension| extension == UNFINISHED)
 }
 
 /// Renames an obsolete chain or run so that it is never loaded again, and adds its new path to `aside`.
-fn set_aside(path: &Path, aside: &mut Vec<PathBuf>) {
+fn set_aside(path: &DiskPath, aside: &mut Vec<DiskPath>) {
     let unfinished = path.with_extension(UNFINISHED);
-    match std::fs::rename(path, &unfinished) {
+    match path.rename(&unfinished) {
         Ok(()) => aside.push(unfinished),
         Err(error) => tracing::warn!("cannot remove the old checkpoint {}: {error}", path.display()),
     }
 }
 
 /// Removes an obsolete file or directory. A failure is only logged.
-fn remove(path: &Path) {
-    let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
+fn remove(path: &DiskPath) {
+    let removed = path.stat().and_then(|found| if found.is_dir { path.remove_tree() } else { path.remove_file() });
     if let Err(error) = removed {
         tracing::warn!("cannot remove obsolete {}: {error}", path.display());
     }
 }
 
-fn remove_dir(path: &Path) -> Result<()> {
-    match std::fs::remove_dir_all(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("cannot remove {}", path.display()))
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
+fn remove_dir(path: &DiskPath) -> Result<()> {
+    unless_absent(path.remove_tree()).map(drop).with_context(|| format!("cannot remove {}", path.display()))
 }
 
-fn sync_dir(path: &Path) -> Result<()> {
-    File::open(path).and_then(|dir| dir.sync_all()).with_context(|| format!("cannot flush {}", path.display()))
-}
-
-/// Runs slow cleanup work on a detached thread.
-pub fn beside(work: impl FnOnce() + Send + 'static) {
-    if let Err(error) = std::thread::Builder::new().name("tidy".to_owned()).spawn(work) {
-        tracing::warn!("cannot start a cleanup thread: {error}");
-    }
+fn sync_dir(path: &DiskPath) -> Result<()> {
+    path.sync().with_context(|| format!("cannot flush {}", path.display()))
 }
 
 /// A point at which tests can simulate a crash.

@@ -106,7 +106,7 @@ impl Snapshots {
             self.remove_others();
         } else {
             // Free the space now, since the volume may be full. If this fails, the next start removes the file.
-            let _ = std::fs::remove_file(&temporary);
+            let _ = temporary.remove_file();
         }
         written
     }

@@ -127,7 +127,7 @@ impl Member {
 /// Opens the checkpoints with two retries for failed reads.
 pub(crate) fn open(dir: &Path) -> Opened {
     let retries = ReadRetries { tries: 2, pause: Duration::ZERO };
-    Snapshots::open_with(dir.join("snap"), CHUNK_BYTES, retries).expect("opens")
+    Snapshots::open_with(quorate_log::DiskPath::real(dir).join("snap"), CHUNK_BYTES, retries).expect("opens")
 }
 
 /// Creates a member whose checkpoint chain has one full run file and two incremental run files, each with `keys` keys.

@@ -641,3 +641,42 @@ fn a_base_run_yields_no_state_without_the_runs_that_it_needs() {
     assert!(found.loaded.is_none());
     assert_eq!(found.unreadable.into_iter().map(|run| run.path).collect::<Vec<_>>(), paths);
 }
+
+#[test]
+fn a_run_that_a_failed_checkpoint_has_left_is_passed_over() {
+    let (mut member, mut twin) = (small_member(3), small_member(3));
+    twin.put("a", "1");
+    assert!(twin.checkpoint().unwrap());
+    member.put("a", "1");
+    member.put("b", "2");
+    assert!(member.checkpoint().unwrap());
+    let (chain, failed) = (member.snapshots.newest().unwrap(), twin.snapshots.newest().unwrap());
+    let stray = failed.runs.last().unwrap().name();
+    std::fs::copy(failed.dir.join(&stray), chain.dir.join(&stray)).unwrap();
+    member.restart();
+    assert_eq!(member.snapshots.newest().unwrap().runs, chain.runs);
+    assert!(!chain.dir.join(stray).is_present().unwrap());
+}
+
+#[test]
+fn the_intact_one_of_two_full_runs_with_one_index_is_loaded() {
+    let mut member = small_member(3);
+    let chain = member.snapshots.newest().unwrap();
+    for crc in [0, u32::MAX] {
+        std::fs::write(chain.dir.join(name_of(RunKind::Whole, RunEnd { crc, ..chain.runs[0].end })), "damaged")
+            .unwrap();
+    }
+    member.restart();
+    assert_eq!(member.snapshots.newest().unwrap().runs, chain.runs);
+}
+
+#[test]
+fn a_checkpoint_counts_as_damaged_only_after_two_failed_readings() {
+    let member = small_member(3);
+    let chain = member.snapshots.newest().unwrap();
+    for (failures, is_damaged) in [(1, false), (2, true)] {
+        testing::fail_reads(chain.dir.join(chain.runs[1].name()).as_ref(), failures, 5);
+        assert!(member.snapshots.scrub(|_| std::ops::ControlFlow::Continue(())).unwrap().is_continue());
+        assert_eq!(member.snapshots.is_damaged(), is_damaged);
+    }
+}

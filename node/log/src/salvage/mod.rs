@@ -13,12 +13,13 @@ use bytes::Bytes;
 use quorate_raft::types::{Entry, Index, LogPosition, Recovered};
 
 use crate::disk::Disk;
+use crate::durable_end::DurableEnd;
 use crate::error::{DirectoryOwner, LogError};
 use crate::format::{
     BLOCK_BYTES, BatchHeader, HEADER_BYTES, MetaSlot, SegmentHeader, batch_len_bytes, decode_records, first_batch_seed,
 };
 use crate::log::{META_NAME, failed, segment_id_of, segment_name};
-use crate::recover::{check_meta, corrupt, read_meta};
+use crate::recover::{check_meta, corrupt, has_history, read_end, read_meta};
 use damaged_batch::DamagedBatch;
 use runs::Runs;
 
@@ -64,11 +65,14 @@ pub struct LogLoss {
 /// or an intact batch cannot be decoded.
 pub fn salvage_log<D: Disk>(disk: &mut D, checkpoint: LogPosition) -> Result<SalvagedLog, LogError> {
     let names = disk.list().map_err(failed("listing", "."))?;
-    if !names.iter().any(|name| name == META_NAME) {
+    if !has_history(disk)? {
         return Err(LogError::Missing);
     }
     let mut scan = Scan { runs: Runs::new(checkpoint), last_seq: None, chain: None, pending: None, damage: Vec::new() };
-    let slot = newest_slot(disk)?;
+    let slot = if names.iter().any(|name| name == META_NAME) { newest_slot(disk)? } else { None };
+    // A running member may append meanwhile, so read the recorded end before the segments are listed.
+    let recorded = slot.map(|slot| read_end(disk, slot.identity)).transpose()?;
+    let names = disk.list().map_err(failed("listing", "."))?;
     if slot.is_none() {
         scan.damage.push(LogDamage { file: META_NAME.to_owned(), offset_bytes: 0 });
     }
@@ -91,7 +95,8 @@ pub fn salvage_log<D: Disk>(disk: &mut D, checkpoint: LogPosition) -> Result<Sal
         }
     }
     let owner = owner.ok_or_else(|| corrupt(META_NAME, 0, "neither meta slot nor any segment header can be read"))?;
-    Ok(scan.finish(owner, slot.map_or(0, |slot| slot.durable_seq)))
+    let recorded = recorded.map_or_else(|| read_end(disk, owner), Ok)?;
+    Ok(scan.finish(owner, slot.map_or(0, |slot| slot.durable_seq), recorded))
 }
 
 /// Returns the newest meta slot, or `None` if the meta file is damaged. The log's owner can then be read from the
@@ -103,7 +108,7 @@ fn newest_slot<D: Disk>(disk: &mut D) -> Result<Option<MetaSlot>, LogError> {
     });
     match read {
         Ok((_, slot)) => Ok(Some(slot)),
-        Err(LogError::Corrupt { .. }) => Ok(None),
+        Err(LogError::Corrupt { .. } | LogError::Io { operation: "reading", .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -215,7 +220,8 @@ impl Scan {
         (self.last_seq, self.chain) = (None, None);
     }
 
-    fn finish(mut self, owner: DirectoryOwner, durable_seq: u64) -> SalvagedLog {
+    fn finish(mut self, owner: DirectoryOwner, sealed_seq: u64, recorded: DurableEnd) -> SalvagedLog {
+        let durable_seq = sealed_seq.max(recorded.position);
         let mut last_seq = self.last_seq.unwrap_or(0);
         let mut may_be_torn_write = false;
         if let Some((damage, batch)) = self.pending.take() {
@@ -233,6 +239,10 @@ impl Scan {
         }
         if last_seq < durable_seq {
             self.runs.interrupt(None);
+        } else if last_seq == recorded.position && self.runs.last_index().is_some_and(|last| last < recorded.last_index)
+        {
+            // The segment that had the last entries is missing.
+            self.runs.interrupt(Some(recorded.last_index + 1));
         }
         let (snapshot, entries, loss) = self.runs.finish();
         let log = Recovered { snapshot, entries, incarnation: owner.incarnation, ..Recovered::default() };

@@ -96,7 +96,7 @@ impl Runs {
         self.next_index = next_index;
     }
 
-    fn last_index(&self) -> Option<Index> {
+    pub(super) fn last_index(&self) -> Option<Index> {
         let last = self.current.last().map(|entry| entry.index).or(self.next_index.map(|next| next - 1));
         last.map(|last| last.max(self.mark.index))
     }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use quorate_log::faulty::{Op, SECTOR_BYTES, Survival};
 use quorate_log::format::{BLOCK_BYTES, BatchHeader, MetaSlot, SegmentHeader, decode_records, encode_record};
-use quorate_log::{DirectoryOwner, ErrorVerdict, FaultyDisk, Log, LogError, RealDisk};
+use quorate_log::{DirectoryOwner, DiskDirectory, DiskPath, ErrorVerdict, FaultyDisk, Log, LogError};
 use quorate_raft::rng::SplitMix;
 use quorate_raft::types::{Entry, HardState, MemberId, Payload, Record, WriteSeq};
 
@@ -578,15 +578,19 @@ fn out_of_range_numbers_are_rejected_without_overflow() {
 fn a_log_in_a_real_directory_reopens_and_holds_a_lock() {
     let dir = tempfile::tempdir().expect("a temp dir");
     let path = dir.path().join("data");
-    let mut log = Log::create(RealDisk::open_dir(&path).expect("opens"), options(1), ID, mark(0, 0)).expect("creates");
-    let error = RealDisk::open_dir(&path).expect_err("locked");
+    let mut log =
+        Log::create(DiskDirectory::open_dir(&DiskPath::real(&path)).expect("opens"), options(1), ID, mark(0, 0))
+            .expect("creates");
+    let error = DiskDirectory::open_dir(&DiskPath::real(&path)).expect_err("locked");
     assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
     for batch in script() {
         log.append(&batch).expect("appends");
         while log.do_background_work().expect("tends") {}
     }
     drop(log);
-    let (_, recovered) = Log::open(RealDisk::open_dir(&path).expect("opens"), options(2), Some(&ID)).expect("opens");
+    let (_, recovered) =
+        Log::open(DiskDirectory::open_dir(&DiskPath::real(&path)).expect("opens"), options(2), Some(&ID))
+            .expect("opens");
     assert_eq!(Model::of(&recovered), *models().last().expect("not empty"));
 }
 
@@ -595,7 +599,7 @@ fn the_next_segment_is_allocated_at_once_only_for_large_batches() {
     let options = || quorate_log::Options { segment_bytes: 2 << 20, ..options(1) };
     for (entry_bytes, count, is_filled_in_steps) in [(12_000, 200, true), (100_000, 70, false)] {
         let dir = tempfile::tempdir().unwrap();
-        let disk = || RealDisk::open_dir(dir.path()).unwrap();
+        let disk = || DiskDirectory::open_dir(&DiskPath::real(dir.path())).unwrap();
         let mut log = Log::create(disk(), options(), ID, mark(0, 0)).unwrap();
         while log.do_background_work().unwrap() {}
         log.append(&[(WriteSeq(1), Record::HardState(HardState { term: 1, vote: None }))]).unwrap();

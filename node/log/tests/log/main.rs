@@ -1,6 +1,7 @@
 //! Tests of the log on a simulated disk. Each test checks one guarantee.
 
 mod basics;
+mod damage;
 mod repair;
 mod salvage;
 mod space;

@@ -434,9 +434,9 @@ fn a_log_rewrite_can_be_repeated_after_a_crash_at_any_step() {
     println!("crash points of a rewrite: {0}/{0} covered, {recoveries} recoveries", ops.len());
 }
 
-/// Scrubs every finished segment and returns the names of the damaged ones.
-fn scrub(disk: &FaultyDisk) -> Vec<String> {
-    let mut scrub = Scrub::new(ID);
+/// Scrubs every file and returns the names of the damaged ones.
+pub(crate) fn scrub(disk: &FaultyDisk, log: &Log<FaultyDisk>) -> Vec<String> {
+    let mut scrub = Scrub::new(ID, log.durable_end().position);
     let mut damaged = Vec::new();
     for _ in 0..100_000 {
         match scrub.step(&mut disk.clone()) {
@@ -453,7 +453,7 @@ fn scrub(disk: &FaultyDisk) -> Vec<String> {
 fn a_scrub_detects_and_repairs_corruption_while_the_log_is_open() {
     let (disk, model, peer) = long_log();
     let (log, _) = Log::open(disk.clone(), options(9), Some(&ID)).expect("opens");
-    assert_eq!(scrub(&disk), Vec::<String>::new());
+    assert_eq!(scrub(&disk, &log), Vec::<String>::new());
     let names = segments_of(&disk);
     let mut rng = SplitMix::new(2);
     let mut found = 0;
@@ -463,7 +463,7 @@ fn a_scrub_detects_and_repairs_corruption_while_the_log_is_open() {
             let used = whole.iter().rposition(|byte| *byte != 0).expect("not empty") as u64;
             let at = rng.below(used) as usize;
             disk.rot(name, at, 1 << rng.below(8));
-            let damaged = scrub(&disk);
+            let damaged = scrub(&disk, &log);
             if damaged.is_empty() {
                 assert!(is_padding(&whole, at), "{name} byte {at} was not seen");
                 disk.overwrite(name, 0, &whole);
@@ -484,7 +484,7 @@ fn a_scrub_detects_and_repairs_corruption_while_the_log_is_open() {
                 Ok(other) => panic!("{name} byte {at}: {other:?}"),
                 Err(_) => disk.overwrite(name, 0, &whole),
             }
-            assert_eq!(scrub(&disk), Vec::<String>::new(), "{name} byte {at}");
+            assert_eq!(scrub(&disk, &log), Vec::<String>::new(), "{name} byte {at}");
         }
     }
     assert!(found > 40, "{found}");

@@ -66,7 +66,7 @@ pub(crate) fn register_status(handle: &Handle, registers: &Registers) -> Registe
         new_members: ids(&epoch.new),
         count: worker.count() as u64,
         size_bytes: worker.size_bytes(),
-        silent: worker.stop_reason().unwrap_or_default().to_owned(),
+        silent: worker.stop_reason().unwrap_or_default(),
         idle_quorums: idle.collect(),
     }
 }

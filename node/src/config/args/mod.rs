@@ -377,12 +377,17 @@ impl Args {
         Tls::open(&self.tls, urls, &self.data_dir)
     }
 
+    /// The data directory on the real file system.
+    pub(crate) fn dir(&self) -> quorate_log::DiskPath {
+        quorate_log::DiskPath::real(&self.data_dir)
+    }
+
     pub(crate) fn log_options(&self, boot_nonce: u64) -> quorate_log::Options {
         let derived = || {
             // Keep the size of an existing reserve file, because a full volume has no space for a larger one. The log
             // raises it later.
-            let reserve = self.data_dir.join(quorate_datadir::layout::LOG).join(quorate_log::RESERVE_NAME);
-            let reserve_bytes = reserve.metadata().map_or(u64::MAX, |file| file.len().max(LOG_SEGMENT_BYTES_MIN));
+            let reserve = self.dir().join(quorate_datadir::layout::LOG).join(quorate_log::RESERVE_NAME);
+            let reserve_bytes = reserve.stat().map_or(u64::MAX, |file| file.len_bytes.max(LOG_SEGMENT_BYTES_MIN));
             Memory::open(&self.data_dir, self.quota_backend_bytes).sizing().segment_bytes.min(reserve_bytes)
         };
         let segment_bytes = self.log_segment_bytes.unwrap_or_else(derived);
@@ -409,7 +414,7 @@ impl Args {
                 self.heartbeat_interval
             );
         }
-        if self.election_timeout > 50_000 {
+        if self.election_timeout > quorate_datadir::vote_promise::ELECTION_TIMEOUT_MS_MAX {
             bail!("--election-timeout of {} ms is above 50000 ms: lower it", self.election_timeout);
         }
         if let Some(bytes) = self.log_segment_bytes

@@ -7,7 +7,6 @@
 mod status;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
@@ -26,7 +25,7 @@ use tokio::sync::oneshot;
 use crate::engine::shared::Shared;
 use crate::mailbox::channels::{ApplyInput, DriverInput, PeerInput};
 use crate::mailbox::inbox::Inputs;
-use crate::transport::{ANSWER_BYTES_MAX, Peers};
+use crate::transport::{Peers, fitting_answer};
 
 use status::Counts;
 
@@ -47,8 +46,6 @@ pub(crate) struct Outlets {
     pub peers: Peers,
     pub shared: Arc<Shared>,
     pub is_activated: bool,
-    /// The directory in which a permanent halt is recorded.
-    pub data_dir: PathBuf,
     pub starting_point: StartingPoint,
 }
 
@@ -365,14 +362,7 @@ impl Driver {
 
     /// Returns consecutive entries from the start of `range`, up to the response size limit.
     fn entries(&self, range: MissingEntries) -> Vec<Entry> {
-        let mut bytes = 0;
-        let held = (range.first..=range.last).map_while(|index| self.member.node().entry_at(index));
-        let fitting = held.take_while(|entry| {
-            let is_first = bytes == 0;
-            bytes += entry.size_bytes();
-            is_first || bytes <= ANSWER_BYTES_MAX
-        });
-        fitting.cloned().collect()
+        fitting_answer((range.first..=range.last).map_while(|index| self.member.node().entry_at(index)))
     }
 
     fn apply(&self, input: ApplyInput) {
@@ -431,7 +421,7 @@ impl Driver {
 
     /// Records the halt, so that it outlasts a restart. Returns the error that ends the driver.
     fn halt(&self, record: HaltRecord) -> anyhow::Error {
-        if let Err(error) = record.write(&self.out.data_dir) {
+        if let Err(error) = record.write(&self.out.shared.files.dir) {
             tracing::error!("the halt cannot be recorded, so do not restart this member: {error:#}");
         }
         record.into()

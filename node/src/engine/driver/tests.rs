@@ -47,7 +47,6 @@ impl Bench {
             peers: Peers::new(Arc::new(local(&dir, inbox.clone())), tokio::runtime::Handle::current()),
             shared: shared.clone(),
             is_activated: true,
-            data_dir: dir.dir.path().to_owned(),
             starting_point,
         };
         let time = Arc::new(AtomicU64::new(0));

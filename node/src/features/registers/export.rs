@@ -46,7 +46,7 @@ impl Registers {
         loop {
             let after = registers.last_key_value().map(|(key, _)| key.clone()).unwrap_or_default();
             let Some(Reply::Keys { keys, is_last }) = self.ask_local(RegisterRequest::Keys { after }).await else {
-                bail!("{}", self.worker().stop_reason().unwrap_or("the registers could not be listed"));
+                bail!("{}", self.worker().stop_reason().as_deref().unwrap_or("the registers could not be listed"));
             };
             for key in keys {
                 match self.ask_local(RegisterRequest::Value { key: key.clone() }).await {

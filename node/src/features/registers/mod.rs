@@ -25,7 +25,7 @@ use crate::system::growing_semaphore::GrowingSemaphore;
 use crate::transport::{Local, RegisterLinks};
 
 pub(crate) use epochs::{change_members, surplus_quorums};
-pub(crate) use worker::{RegisterPaths, RegisterWorker};
+pub(crate) use worker::RegisterWorker;
 
 /// The time limit for a call to reach its quorums.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);

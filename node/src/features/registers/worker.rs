@@ -1,17 +1,16 @@
 //! The worker thread for this member's register copy. Queued requests share one flush.
 
-use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, OnceLock};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
-use arc_swap::ArcSwap;
-use quorate_datadir::durable_file::write_durably;
-use quorate_datadir::layout::{HAS_REGISTERS, REGISTERS};
-use quorate_log::RealDisk;
+use anyhow::Result;
+use arc_swap::{ArcSwap, ArcSwapOption};
+use quorate_datadir::files::MemberFiles;
+use quorate_log::DiskDirectory;
 use quorate_member::sizing::Sizing;
-use quorate_register::{DurableCopy, Epoch, EpochRequest, RegisterOwner, Reply};
+use quorate_register::{DurableCopy, Epoch, EpochRequest, Reply};
 use quorate_state::KeyRange;
 use tokio::sync::oneshot;
 
@@ -24,32 +23,9 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Client writes are refused once the registers use this fraction of the quota. The remaining space is reserved for
 /// replicating writes that other members have accepted.
 const CLIENTS_PART: (u64, u64) = (3, 4);
-
-/// The paths of the register files in a data directory.
-#[derive(Clone, Debug)]
-pub(crate) struct RegisterPaths {
-    dir: PathBuf,
-    /// A marker file outside `dir`, which shows that the register file was once created. If the marker exists and the
-    /// register file does not, the member has lost acknowledged state.
-    mark: PathBuf,
-}
-
-impl RegisterPaths {
-    pub(crate) fn of(data_dir: &Path) -> RegisterPaths {
-        RegisterPaths { dir: data_dir.join(REGISTERS), mark: data_dir.join(HAS_REGISTERS) }
-    }
-
-    fn open(&self, owner: RegisterOwner, bytes_max: u64) -> Result<DurableCopy<RealDisk>> {
-        let is_marked =
-            self.mark.try_exists().with_context(|| format!("cannot check whether {} exists", self.mark.display()))?;
-        let disk = RealDisk::open_dir(&self.dir).with_context(|| format!("cannot use {}", self.dir.display()))?;
-        let durable_copy = DurableCopy::open(disk, owner, bytes_max, !is_marked)?;
-        if !is_marked {
-            write_durably(&self.mark, b"yes\n").with_context(|| format!("cannot write {}", self.mark.display()))?;
-        }
-        Ok(durable_copy)
-    }
-}
+/// The pause before the file is written again after a disk error. It doubles with each further error.
+const REWRITE_PAUSE: Duration = Duration::from_secs(1);
+const REWRITE_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 type Measurement = (Vec<KeyRange>, oneshot::Sender<u64>);
 
@@ -57,6 +33,7 @@ type Measurement = (Vec<KeyRange>, oneshot::Sender<u64>);
 enum WorkerRequest {
     Question(EpochRequest, oneshot::Sender<Reply>),
     Measurement(Measurement),
+    Rewrite(oneshot::Sender<bool>),
 }
 
 /// The requests that share a flush.
@@ -65,6 +42,7 @@ struct Batch {
     asked: Vec<EpochRequest>,
     senders: Vec<oneshot::Sender<Reply>>,
     measurements: Vec<Measurement>,
+    rewrites: Vec<oneshot::Sender<bool>>,
 }
 
 #[derive(Clone, Debug)]
@@ -81,29 +59,27 @@ struct WorkerStatus {
     bytes: AtomicU64,
     sizing: Arc<ArcSwap<Sizing>>,
     /// The error that made this member stop serving registers.
-    stop_reason: OnceLock<String>,
+    stop_reason: ArcSwapOption<String>,
+    files: Arc<MemberFiles>,
 }
 
 impl RegisterWorker {
     /// Starts the worker thread, which loads the registers and then serves requests.
-    pub(crate) fn start(
-        files: RegisterPaths,
-        owner: RegisterOwner,
-        sizing: Arc<ArcSwap<Sizing>>,
-    ) -> Result<RegisterWorker> {
-        let bytes_max = sizing.load().registers_bytes;
+    pub(crate) fn start(files: Arc<MemberFiles>, sizing: Arc<ArcSwap<Sizing>>) -> Result<RegisterWorker> {
+        let (salt, bytes_max) = (crate::random()?, sizing.load().registers_bytes);
         let (questions, waiting) = channel();
         let status = Arc::new(WorkerStatus {
             epoch: ArcSwap::default(),
             count: AtomicUsize::new(0),
             bytes: AtomicU64::new(0),
             sizing,
-            stop_reason: OnceLock::new(),
+            stop_reason: ArcSwapOption::empty(),
+            files,
         });
         let worker = RegisterWorker { questions, status: status.clone() };
-        crate::system::threads::spawn("registers", move || match files.open(owner, bytes_max) {
+        crate::system::threads::spawn("registers", move || match status.files.open_registers(salt, bytes_max) {
             Ok(durable_copy) => status.serve(durable_copy, &waiting),
-            Err(error) => status.stop_serving(&format!("{error:#}")),
+            Err(error) => status.stop_serving(&error.to_string()),
         })?;
         Ok(worker)
     }
@@ -121,6 +97,12 @@ impl RegisterWorker {
         let (sender, bytes) = oneshot::channel();
         self.questions.send(WorkerRequest::Measurement((ranges, sender))).ok()?;
         bytes.await.ok()
+    }
+
+    /// Writes the register file again from memory, and returns whether that has succeeded. Blocks the calling thread.
+    pub(crate) fn rewrite_file(&self) -> bool {
+        let (sender, is_written) = oneshot::channel();
+        self.questions.send(WorkerRequest::Rewrite(sender)).is_ok() && is_written.blocking_recv().unwrap_or(false)
     }
 
     /// The latest epoch that this member knows.
@@ -144,8 +126,8 @@ impl RegisterWorker {
         self.status.sizing.load().registers_bytes
     }
 
-    pub(crate) fn stop_reason(&self) -> Option<&str> {
-        self.status.stop_reason.get().map(String::as_str)
+    pub(crate) fn stop_reason(&self) -> Option<String> {
+        self.status.stop_reason.load().as_deref().cloned()
     }
 
     /// The size above which client writes are refused.
@@ -173,17 +155,22 @@ impl WorkerStatus {
     /// Records why the worker stops. Later requests get no reply, as if the member were down.
     fn stop_serving(&self, why: &str) {
         tracing::error!("this member has stopped serving registers: {why}");
-        let _ = self.stop_reason.set(why.to_owned());
+        self.stop_reason.store(Some(Arc::new(why.to_owned())));
     }
 
-    fn serve(&self, mut durable_copy: DurableCopy<RealDisk>, waiting: &Receiver<WorkerRequest>) {
+    fn serve(&self, mut durable_copy: DurableCopy<DiskDirectory>, waiting: &Receiver<WorkerRequest>) {
         self.publish_status(&durable_copy);
-        let mut sizes = RangeSizes::default();
+        self.publish_end(&durable_copy);
+        let (mut sizes, mut pause) = (RangeSizes::default(), REWRITE_PAUSE);
         while let Ok(first) = waiting.recv() {
-            let Batch { asked, senders, measurements } = batch(first, waiting);
+            let Batch { asked, senders, measurements, rewrites } = batch(first, waiting);
+            for sender in rewrites {
+                let _ = sender.send(self.rewrite(&mut durable_copy));
+            }
             let before = sizes.sizes_before(durable_copy.state(), &asked);
             durable_copy.set_bytes_max(self.sizing.load().registers_bytes);
             match durable_copy.answer(&asked) {
+                Ok(_) if !self.publish_end(&durable_copy) => return,
                 Ok(replies) => {
                     // Ignore send errors, because a caller may have stopped waiting.
                     senders.into_iter().zip(replies).for_each(|(sender, reply)| drop(sender.send(reply)));
@@ -193,17 +180,50 @@ impl WorkerStatus {
                         let _ = sender.send(sizes.measure(durable_copy.state(), ranges));
                     }
                 }
-                Err(error) => return self.stop_serving(&error.to_string()),
+                Err(error) => {
+                    self.stop_serving(&error.to_string());
+                    drop((senders, measurements));
+                    sizes = RangeSizes::default();
+                    while refuse_for(&mut pause, waiting) && !self.rewrite(&mut durable_copy) {}
+                }
             }
         }
     }
 
-    fn publish_status(&self, durable_copy: &DurableCopy<RealDisk>) {
+    fn rewrite(&self, durable_copy: &mut DurableCopy<DiskDirectory>) -> bool {
+        if let Err(error) = self.files.rewrite_registers(durable_copy) {
+            tracing::error!("cannot write the register file again: {error}");
+            return false;
+        }
+        tracing::warn!("the register file has been written again");
+        self.publish_end(durable_copy);
+        self.stop_reason.store(None);
+        true
+    }
+
+    /// Returns whether the state of the copy may be acknowledged.
+    fn publish_end(&self, durable_copy: &DurableCopy<DiskDirectory>) -> bool {
+        durable_copy.durable_end().is_some_and(|end| self.files.ends.registers.publish(end))
+    }
+
+    fn publish_status(&self, durable_copy: &DurableCopy<DiskDirectory>) {
         let copy = durable_copy.state();
         self.learn(copy.epoch());
         self.count.store(copy.len(), Ordering::Relaxed);
         self.bytes.store(copy.size_bytes(), Ordering::Relaxed);
     }
+}
+
+/// Drops all requests for the length of `pause`, and then doubles it. Returns false if the process is exiting.
+fn refuse_for(pause: &mut Duration, waiting: &Receiver<WorkerRequest>) -> bool {
+    let until = Instant::now() + *pause;
+    *pause = (2 * *pause).min(REWRITE_PAUSE_MAX);
+    while let Some(left) = until.checked_duration_since(Instant::now()) {
+        if matches!(waiting.recv_timeout(left), Err(RecvTimeoutError::Disconnected)) {
+            return false;
+        }
+    }
+    true
 }
 
 /// Collects queued requests up to the batch limits.
@@ -217,6 +237,7 @@ fn batch(first: WorkerRequest, waiting: &Receiver<WorkerRequest>) -> Batch {
                 batch.senders.push(sender);
             }
             WorkerRequest::Measurement(measurement) => batch.measurements.push(measurement),
+            WorkerRequest::Rewrite(sender) => batch.rewrites.push(sender),
         }
         if bytes >= BATCH_BYTES_MAX {
             break;
@@ -234,12 +255,11 @@ mod tests {
     #[tokio::test]
     async fn a_new_register_key_needs_space_even_if_its_value_is_empty() {
         let dir = tempfile::tempdir().expect("a directory");
-        let owner = RegisterOwner { cluster_id: 1, member_id: 1, salt: 1 };
+        let files = crate::engine::empty_files(dir.path());
+        files.ensure_registers(1).expect("the register file is created");
         let sizing =
             Sizing { registers_bytes: 4_000, ..Sizing::of(quorate_member::sizing::MemberLimits::default(), 0) };
-        let worker =
-            RegisterWorker::start(RegisterPaths::of(dir.path()), owner, Arc::new(ArcSwap::from_pointee(sizing)))
-                .expect("the worker starts");
+        let worker = RegisterWorker::start(files, Arc::new(ArcSwap::from_pointee(sizing))).expect("the worker starts");
         assert!(worker.check_capacity(3_000).is_ok());
         let stamped = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: vec![0_u8; 2_900].into() };
         let question = RegisterRequest::Store { key: "k".into(), stamped };

@@ -1,12 +1,13 @@
 //! Answers the members that start from the output of etcdutl after this member has restored its data.
 
-use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Result;
 use quorate_datadir::durable_file::{checked_line, write_durably};
 use quorate_datadir::layout::RESTORE_AGREEMENT;
+use quorate_datadir::small_files::SmallFile;
+use quorate_log::DiskPath;
 use quorate_member::restore_agreement::{RestoreIdentity, RestoreReply, RestoreRequest, RestoreSubject};
 use quorate_state::RestoreStamp;
 
@@ -30,13 +31,13 @@ impl AgreementRecord {
         checked_line(&format!("{snapshot:x} {setup:x} {cluster_id:x} {:x} {:x}", stamp.unix_us, stamp.nonce))
     }
 
-    pub(super) fn write(self, dir: &Path) -> Result<()> {
+    pub(super) fn write(self, dir: &DiskPath) -> Result<()> {
         Ok(write_durably(&dir.join(RESTORE_AGREEMENT), self.line().as_bytes())?)
     }
 
     /// Returns `None` if the file is missing or damaged. A late member then waits for another answer.
-    fn read(dir: &Path) -> Option<AgreementRecord> {
-        let text = std::fs::read_to_string(dir.join(RESTORE_AGREEMENT)).ok()?;
+    fn read(file: &SmallFile) -> Option<AgreementRecord> {
+        let text = String::from_utf8(file.read().ok()??).ok()?;
         let numbers: Vec<u64> = text.split(' ').take(5).map_while(|word| u64::from_str_radix(word, 16).ok()).collect();
         let [snapshot, setup, cluster_id, unix_us, nonce] = numbers[..] else { return None };
         let identity = RestoreIdentity { cluster_id, stamp: RestoreStamp { unix_us, nonce } };
@@ -45,8 +46,11 @@ impl AgreementRecord {
     }
 }
 
-pub(in crate::startup) fn answer_late_members(data_dir: &Path, handle: &Handle, local: &Arc<Local>) {
-    local.handlers.restores.set((AgreementRecord::read(data_dir), handle.clone(), Arc::downgrade(local)), answer);
+pub(in crate::startup) fn answer_late_members(handle: &Handle, local: &Arc<Local>) {
+    local.handlers.restores.set(
+        (AgreementRecord::read(&handle.shared.files.small.restore_agreement), handle.clone(), Arc::downgrade(local)),
+        answer,
+    );
 }
 
 async fn answer(

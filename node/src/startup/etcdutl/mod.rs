@@ -13,8 +13,7 @@ use std::sync::Mutex;
 use anyhow::{Context, Result};
 use quorate_backup::BackupFile;
 use quorate_datadir::etcd::EtcdutlOutput;
-use quorate_datadir::layout::LOG;
-use quorate_datadir::swap;
+use quorate_datadir::{start, swap};
 use quorate_member::restore_agreement::{RestoreAcceptor, RestoreSubject};
 use quorate_process::locked;
 use quorate_raft::types::{MemberId, Membership};
@@ -74,7 +73,7 @@ pub(super) async fn restore(
     };
     tokio::select! {
         restored = restoring => restored.context(context),
-        () = transport::serve_restores(sockets, tls, bootstrap::token_hash(args), answer) => anyhow::bail!("the peer port has closed"),
+        never = transport::serve_restores(sockets, tls, bootstrap::token_hash(args), answer) => match never {},
     }
 }
 
@@ -136,8 +135,8 @@ async fn join(args: &Args, tls: &ListenerGroup, others: &[Vec<String>]) -> Resul
     let args = &Args { join_urls: others.concat(), ..args.clone() };
     let (identity, _) = bootstrap::join(args, tls, &tokio::sync::watch::Sender::default()).await?;
     let options = args.log_options(crate::random()?);
-    swap::replace(&args.data_dir, |staging| {
+    swap::replace(&args.dir(), |staging| {
         restore::note_force(args, staging)?;
-        bootstrap::create_log(&staging.join(LOG), options, identity, Membership::default()).map(drop)
+        start::create_log(staging, options, identity, Membership::default()).map(drop)
     })
 }

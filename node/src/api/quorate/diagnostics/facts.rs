@@ -37,7 +37,7 @@ impl Call<AdminApi> {
                 is_refused_for_disk: handle.disk().is_growth_refused(),
                 is_memory_low: handle.memory().is_low(),
                 checkpoint_failure: handle.checkpoints().failure(),
-                is_checkpoint_damaged: handle.shared.snapshots.is_damaged(),
+                is_checkpoint_damaged: handle.shared.files.snapshots.is_damaged(),
                 oversized_quota: handle.memory().why_quota_is_too_large(),
             },
             status,
