@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use jiff::Timestamp;
 use quorate_client::{Error, Reason};
+use quorate_findings::FindingReason;
 use quorate_process::{note, size};
 use quorate_proto::quorate::v1::cluster_finding::Severity;
 use quorate_proto::quorate::v1::diagnosis::Verdict;
@@ -43,7 +44,7 @@ pub(crate) fn conclude(survey: EndpointSurvey<Diagnosis>) -> Result<(u64, Diagno
         let remedy = "list the members of one cluster in --endpoints. If these should be one cluster, keep every data \
                       directory, and compare `quoratectl member list` on both"
             .to_owned();
-        let (severity, reason) = (Severity::Warning.into(), "DifferentClusters".to_owned());
+        let (severity, reason) = (Severity::Warning.into(), FindingReason::DifferentClusters.into());
         diagnosis.findings.insert(0, ClusterFinding { severity, reason, message, remedy, ..ClusterFinding::default() });
         diagnosis.set_verdict(diagnosis.verdict().max(Verdict::Degraded));
     }

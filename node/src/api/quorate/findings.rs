@@ -10,15 +10,16 @@ mod clocks;
 mod flood;
 mod limits;
 mod member;
+mod order;
 mod reachability;
 mod replica;
 mod space;
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use quorate_findings::FindingReason as Reason;
 use quorate_proto::quorate::v1::cluster_finding::Severity::{self, Critical, Notice, Warning};
 use quorate_proto::quorate::v1::diagnosis::Verdict;
 use quorate_proto::quorate::v1::{ClusterFinding, MemberState, TopResponse};
@@ -31,21 +32,6 @@ pub(super) use space::SpaceFacts;
 
 const REPLACE: &str = "replace the member: run `quoratectl member remove` and then `quoratectl member add`, or \
                        `kubectl quorate replace` if the operator manages the cluster";
-
-/// The reasons that can keep running members from working together. Each can cause those after it.
-const ROOT_CAUSES: [&str; 8] = [
-    "CertificateInvalid",
-    "PeerUrlMismatch",
-    "PeerTlsFailed",
-    "PeerRejected",
-    "PeerNameUnresolved",
-    // A member accepts a restarted peer only after it has recorded that start on its disk.
-    "DiskStalled",
-    "LinkDown",
-    "MemberSlow",
-];
-/// The reasons that usually follow from another finding.
-const EFFECTS: [&str; 3] = ["MemberNotReady", "MemberBehind", "ReplicationUnsatisfied"];
 
 /// What to do about a finding. Plain text is a remedy that needs a person.
 struct FindingRemedy {
@@ -72,12 +58,12 @@ fn waiting(text: &str) -> FindingRemedy {
 
 fn finding(
     severity: Severity,
-    reason: &str,
+    reason: Reason,
     member: &str,
     message: String,
     remedy: impl Into<FindingRemedy>,
 ) -> ClusterFinding {
-    let (reason, member) = (reason.to_owned(), member.to_owned());
+    let (reason, member) = (reason.into(), member.to_owned());
     let mut found = ClusterFinding { severity: severity.into(), reason, member, message, ..ClusterFinding::default() };
     remedy.into().set_in(&mut found);
     found
@@ -132,21 +118,7 @@ pub(super) fn of_cluster(facts: SurveyFacts<'_>) -> Vec<ClusterFinding> {
     facts.add_reachability(&mut all);
     all.extend(facts.clock_skew().into_iter().chain(flood::finding_of(facts.top)));
     space::prefer_cause(&mut all);
-    let is_skewed = |found: &&ClusterFinding| found.reason == "ClockSkew" && found.severity() > Notice;
-    let skewed: Vec<String> = all.iter().filter(is_skewed).map(|found| found.member.clone()).collect();
-    let is_stuck = all.iter().any(|found| found.reason == "NoQuorum") && facts.has_running_majority();
-    all.sort_by_cached_key(|found| {
-        let is_expired = found.reason == "CertificateExpiring" && found.severity() == Critical;
-        let cause = if is_expired { Some(0) } else { ROOT_CAUSES.iter().position(|reason| *reason == found.reason) };
-        let is_effect = EFFECTS.contains(&found.reason.as_str())
-            || (found.reason == "MemberSlow" && !needs_action(found))
-            || (found.reason.starts_with("Certificate") && skewed.contains(&found.member));
-        let explains_outage = is_stuck && cause.is_some();
-        // The remedies for a full store or an alarm need a quorum.
-        let urgency = Reverse((explains_outage, found.reason == "NoQuorum", found.severity));
-        let rank = (found.severity() == Notice, is_effect, urgency);
-        (rank, cause.unwrap_or(ROOT_CAUSES.len()), found.since_ms == 0, found.since_ms)
-    });
+    order::sort(&mut all, facts.has_running_majority());
     let mut seen = BTreeSet::new();
     all.retain(|found| seen.insert((found.reason.clone(), found.member.clone())));
     all

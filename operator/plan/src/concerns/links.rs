@@ -3,6 +3,8 @@
 //! The leader's replication progress does not show a broken link between two followers, but the members' diagnosis
 //! does.
 
+use quorate_findings::FindingReason;
+
 use crate::model::finding::{is_about_link, separates};
 use crate::model::member::MemberRecord;
 use crate::model::report::Waiting;
@@ -18,7 +20,9 @@ pub(super) fn needed_as_link(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, recor
     // A diagnosis from before a voter's return says nothing about that voter's links.
     let is_back =
         |name: &str| name != record.name && leader.voters().any(|v| v.name == name && leader.is_caught_up(v.id));
-    if let Some(outdated) = findings.iter().find(|found| found.reason == "MemberDown" && is_back(&found.member)) {
+    if let Some(outdated) =
+        findings.iter().find(|found| found.reason == FindingReason::MemberDown && is_back(&found.member))
+    {
         return Some(Waiting::OneAtATime { member: record.name.clone(), other: outdated.member.clone() });
     }
     let broken: Vec<_> = findings.iter().filter(|found| is_about_link(found)).collect();

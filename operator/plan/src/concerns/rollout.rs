@@ -5,6 +5,8 @@
 //! only one member, which recovers automatically when the spec is reverted. If only CPU or memory changed, members are
 //! resized in place instead. A member is skipped if its next pod is known to be unable to run.
 
+use quorate_findings::FindingReason;
+
 use super::health::{is_bound_to_nodes, is_up, runs};
 use super::links::needed_as_link;
 use super::node_fit::{closed_node, lacks_capacity, unsuitable_node};
@@ -197,7 +199,7 @@ fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberReco
         return Some(Decision::Wait(waiting));
     }
     let mut findings = pass.view.observed.findings.iter().filter(|found| found.member == record.name);
-    if voters <= SIZE_WITHOUT_MARGIN && findings.any(|found| found.reason == "CheckpointDamaged") {
+    if voters <= SIZE_WITHOUT_MARGIN && findings.any(|found| found.reason == FindingReason::CheckpointDamaged) {
         return Some(Decision::Wait(Waiting::CheckpointDamaged { member: record.name.clone() }));
     }
     let leads = record.member_id == Some(leader.id());

@@ -1,10 +1,19 @@
 //! What the planner reads from a finding of the members' diagnosis.
 
 use quorate_api::FindingStatus;
+use quorate_findings::FindingReason;
 
 /// Whether the finding says that members cannot connect to each other.
 pub(crate) fn is_about_link(found: &FindingStatus) -> bool {
-    matches!(found.reason.as_str(), "LinkDown" | "PeerTlsFailed" | "PeerNameUnresolved" | "PeerRejected")
+    matches!(
+        FindingReason::parse(&found.reason),
+        Some(
+            FindingReason::LinkDown
+                | FindingReason::PeerTlsFailed
+                | FindingReason::PeerNameUnresolved
+                | FindingReason::PeerRejected
+        )
+    )
 }
 
 /// A link that the members' diagnosis reports as broken.

@@ -6,6 +6,7 @@
 
 use quorate_api::status::MEMBERS_MAX;
 use quorate_api::{ConditionStatus, ConditionType, FindingStatus, units};
+use quorate_findings::FindingReason;
 
 use super::{StatusFacts, replica};
 use crate::model::finding::{involves, is_about_link};
@@ -30,16 +31,20 @@ pub(super) fn faults<'a>(facts: &StatusFacts<'a>) -> impl Iterator<Item = &'a Fi
 fn has_ended(facts: &StatusFacts<'_>, found: &FindingStatus) -> bool {
     let Some(leader) = facts.leader else { return false };
     let member = leader.report.members.iter().find(|m| m.name == found.member || m.id.to_string() == found.member);
-    match (found.reason.as_str(), member) {
+    match (FindingReason::parse(&found.reason), member) {
         (_, None) if !found.member.is_empty() => true,
-        ("MemberDown", Some(member)) => leader.is_reachable(member.id),
-        ("MemberNotReady", Some(member)) => facts.report_of(member).is_some_and(|report| report.ready),
-        ("MemberBehind", Some(member)) => {
+        (Some(FindingReason::MemberDown), Some(member)) => leader.is_reachable(member.id),
+        (Some(FindingReason::MemberNotReady), Some(member)) => {
+            facts.report_of(member).is_some_and(|report| report.ready)
+        }
+        (Some(FindingReason::MemberBehind), Some(member)) => {
             let behind_ms = leader.progress(member.id).and_then(|progress| progress.behind_ms);
             leader.is_caught_up(member.id) && behind_ms.is_none_or(|ms| ms < CURRENT_MS)
         }
-        ("NoQuorum", _) => leader.report.ready,
-        ("ReplicationUnsatisfied", _) => leader.report.replication.as_ref().is_some_and(|policy| policy.is_satisfied),
+        (Some(FindingReason::NoQuorum), _) => leader.report.ready,
+        (Some(FindingReason::ReplicationUnsatisfied), _) => {
+            leader.report.replication.as_ref().is_some_and(|policy| policy.is_satisfied)
+        }
         _ => false,
     }
 }
@@ -47,12 +52,18 @@ fn has_ended(facts: &StatusFacts<'_>, found: &FindingStatus) -> bool {
 fn is_planned(facts: &StatusFacts<'_>, found: &FindingStatus) -> bool {
     let subject = facts.view.records.get(found.member.as_str());
     let is_learner = || facts.leader.is_some_and(|leader| leader.learners().any(|m| m.name == found.member));
-    match found.reason.as_str() {
-        "NoQuorum" | "ReplicationUnsatisfied" => are_absences_planned(facts),
-        "MemberDown" | "MemberNotReady" if facts.leader.is_none() && are_absences_planned(facts) => true,
-        "MemberBehind" if is_learner() => true,
-        "MemberDown" | "MemberNotReady" | "MemberBehind" => subject.is_some_and(|record| is_changing(facts, record)),
-        "ReplicaStuck" => replica::is_on_course(facts),
+    match FindingReason::parse(&found.reason) {
+        Some(FindingReason::NoQuorum | FindingReason::ReplicationUnsatisfied) => are_absences_planned(facts),
+        Some(FindingReason::MemberDown | FindingReason::MemberNotReady)
+            if facts.leader.is_none() && are_absences_planned(facts) =>
+        {
+            true
+        }
+        Some(FindingReason::MemberBehind) if is_learner() => true,
+        Some(FindingReason::MemberDown | FindingReason::MemberNotReady | FindingReason::MemberBehind) => {
+            subject.is_some_and(|record| is_changing(facts, record))
+        }
+        Some(FindingReason::ReplicaStuck) => replica::is_on_course(facts),
         _ => is_about_link(found) && is_reconnecting(facts, found),
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_findings::FindingReason as Reason;
 use quorate_process::printable_line;
 use quorate_proto::quorate::v1::diagnosis::Verdict;
 use quorate_proto::quorate::v1::peer_contact::Failure;
@@ -23,17 +24,17 @@ const SURVEYS_PER_CONNECTION: usize = 20;
 const LOG_AFTER: Duration = Duration::from_secs(2);
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// The code that detects these causes logs them.
-const LOGGED_ELSEWHERE: [&str; 10] = [
-    "CertificateExpiring",
-    "CheckpointFailed",
-    "DiskFull",
-    "DiskNearlyFull",
-    "Inconsistent",
-    "LogDamaged",
-    "MemberFailed",
-    "MemberSlow",
-    "PeerUrlMismatch",
-    "RegistersLost",
+const LOGGED_ELSEWHERE: [Reason; 10] = [
+    Reason::CertificateExpiring,
+    Reason::CheckpointFailed,
+    Reason::DiskFull,
+    Reason::DiskNearlyFull,
+    Reason::Inconsistent,
+    Reason::LogDamaged,
+    Reason::MemberFailed,
+    Reason::MemberSlow,
+    Reason::PeerUrlMismatch,
+    Reason::RegistersLost,
 ];
 
 /// Selects the findings to log. Both maps are keyed by reason and member.
@@ -53,7 +54,7 @@ impl FindingLog {
             let first = *self.first_seen.entry(key.clone()).or_insert(before.get(&key).copied().unwrap_or(now));
             now - first >= LOG_AFTER && self.logged.insert(key, now).is_none()
         };
-        let unlogged = findings.iter().filter(|found| !LOGGED_ELSEWHERE.contains(&found.reason.as_str()));
+        let unlogged = findings.iter().filter(|found| !LOGGED_ELSEWHERE.iter().any(|reason| found.reason == *reason));
         unlogged.filter(|found| needs_action(found)).filter(is_due).collect()
     }
 }

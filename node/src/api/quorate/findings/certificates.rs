@@ -1,5 +1,6 @@
 //! Findings about the certificates that a member uses or trusts.
 
+use quorate_findings::FindingReason as Reason;
 use quorate_proto::quorate::v1::ClusterFinding;
 use quorate_proto::quorate::v1::cluster_finding::Severity::{Critical, Warning};
 
@@ -35,7 +36,13 @@ fn expiring(name: &str, facts: &CertificateFacts, now: i64) -> Option<ClusterFin
         CertificateUse::Optional => "add the renewed CA, or stop trusting this one if no caller needs it",
     };
     let remedy = format!("{action}; the member reloads its files without a restart");
-    Some(finding(if is_critical(first) { Critical } else { Warning }, "CertificateExpiring", name, message, &remedy))
+    Some(finding(
+        if is_critical(first) { Critical } else { Warning },
+        Reason::CertificateExpiring,
+        name,
+        message,
+        &remedy,
+    ))
 }
 
 fn invalid(name: &str, facts: &CertificateFacts, now: i64) -> Option<ClusterFinding> {
@@ -51,7 +58,7 @@ fn invalid(name: &str, facts: &CertificateFacts, now: i64) -> Option<ClusterFind
         (message, "install a certificate that a trusted CA has issued for this member's peer URL, with its key")
     };
     let remedy = format!("{action}. The member reloads its files; restart no member until then");
-    Some(finding(Warning, "CertificateInvalid", name, message, &remedy))
+    Some(finding(Warning, Reason::CertificateInvalid, name, message, &remedy))
 }
 
 #[cfg(test)]

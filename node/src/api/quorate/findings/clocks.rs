@@ -1,5 +1,6 @@
 //! The finding about members whose wall clocks differ.
 
+use quorate_findings::FindingReason as Reason;
 use quorate_proto::quorate::v1::cluster_finding::Severity::{Notice, Warning};
 use quorate_proto::quorate::v1::{ClusterFinding, MemberState};
 
@@ -10,7 +11,7 @@ const WARNING_MS: u64 = 5_000;
 
 fn skew(member: &str, distance_ms: u64, message: String) -> ClusterFinding {
     let remedy = "synchronize the clocks of the machines, for example with NTP; no restart is needed";
-    finding(if distance_ms >= WARNING_MS { Warning } else { Notice }, "ClockSkew", member, message, remedy)
+    finding(if distance_ms >= WARNING_MS { Warning } else { Notice }, Reason::ClockSkew, member, message, remedy)
 }
 
 impl SurveyFacts<'_> {

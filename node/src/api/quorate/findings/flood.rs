@@ -1,5 +1,6 @@
 //! The notice about a user who causes most of the load.
 
+use quorate_findings::FindingReason as Reason;
 use quorate_proto::quorate::v1::cluster_finding::Severity::Notice;
 use quorate_proto::quorate::v1::{ClusterFinding, Load, TopResponse};
 
@@ -27,7 +28,7 @@ pub(super) fn finding_of(top: &TopResponse) -> Option<ClusterFinding> {
         quorate_units::counted(per_second(load.keys_visited), "key")
     );
     let remedy = "inspect it with `quoratectl top`, and limit it with `quoratectl quota set`";
-    Some(finding(Notice, "UserFloods", "", message, remedy))
+    Some(finding(Notice, Reason::UserFloods, "", message, remedy))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The findings about limits that a member is about to reach.
 
+use quorate_findings::FindingReason as Reason;
 use quorate_member::health::NEARLY_FULL_PERCENT;
 use quorate_process::size;
 use quorate_proto::quorate::v1::ClusterFinding;
@@ -66,7 +67,7 @@ pub(super) fn nearest(name: &str, limits: &[(LimitKind, u64, u64)]) -> Option<Cl
     let is_own = matches!(kind, LimitKind::Inodes | LimitKind::ClientConnections | LimitKind::Budget(_));
     let (member, subject) = if is_own { (name, name) } else { ("", "the cluster") };
     let message = format!("{subject} is at {percent}% of its limit {}, which is {limit}", kind.name());
-    Some(finding(Warning, "LimitNear", member, message, remedy))
+    Some(finding(Warning, Reason::LimitNear, member, message, remedy))
 }
 
 /// How fast the data has grown in the last hour.
@@ -92,7 +93,7 @@ impl DataGrowth {
         let message = format!("the data grows by {rate} an hour; at this rate, puts are refused within {hours} h");
         let remedy =
             "find what grows with `quoratectl du`. If it is history, compact more often; otherwise raise the quota";
-        Some(finding(if self.awaits_compaction { Notice } else { Warning }, "StoreFilling", "", message, remedy))
+        Some(finding(if self.awaits_compaction { Notice } else { Warning }, Reason::StoreFilling, "", message, remedy))
     }
 }
 

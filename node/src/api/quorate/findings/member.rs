@@ -1,5 +1,6 @@
 //! The findings that one member can make without asking the others.
 
+use quorate_findings::FindingReason as Reason;
 use quorate_member::health::IN_DOUBT_MS_MAX;
 use quorate_proto::admin::v1::StatusResponse;
 use quorate_proto::quorate::v1::ClusterFinding;
@@ -65,19 +66,19 @@ impl OwnFacts {
         let checks = [
             (
                 self.is_quarantined.then_some("a CORRUPT alarm stops requests"),
-                (Critical, "CorruptAlarm"),
+                (Critical, Reason::CorruptAlarm),
                 "run `quoratectl alarm list`, and follow docs/operate/corruption.md",
             ),
-            (Some(&status.consistency_violation), (Warning, "Inconsistent"), "follow docs/operate/corruption.md"),
+            (Some(&status.consistency_violation), (Warning, Reason::Inconsistent), "follow docs/operate/corruption.md"),
             (
                 (status.rot_open > 0).then_some("its log is damaged"),
-                (Warning, "LogDamaged"),
+                (Warning, Reason::LogDamaged),
                 "take a backup, and replace the member; do not restart the only member",
             ),
-            (registers, (Warning, "RegistersLost"), REPLACE),
+            (registers, (Warning, Reason::RegistersLost), REPLACE),
             (
                 self.is_disk_stalled.then_some("a write to its log has not finished"),
-                (Warning, "DiskStalled"),
+                (Warning, Reason::DiskStalled),
                 "check its disk and its kernel log, and remove other load from the disk",
             ),
         ];
@@ -91,10 +92,12 @@ impl OwnFacts {
     fn participation(&self) -> Option<ClusterFinding> {
         let (status, name) = (&self.status, &self.status.name);
         let (reason, why, remedy) = match status.role.as_str() {
-            "Removed" => ("MemberFailed", &status.fault, waiting("wait until it has exited, and use another endpoint")),
-            _ if !status.fault.is_empty() => ("MemberFailed", &status.fault, REPLACE.into()),
+            "Removed" => {
+                (Reason::MemberFailed, &status.fault, waiting("wait until it has exited, and use another endpoint"))
+            }
+            _ if !status.fault.is_empty() => (Reason::MemberFailed, &status.fault, REPLACE.into()),
             role if !status.ready && role != "Learner" => {
-                ("MemberNotReady", &status.not_ready_reason, waiting(CATCH_UP))
+                (Reason::MemberNotReady, &status.not_ready_reason, waiting(CATCH_UP))
             }
             _ => return None,
         };
@@ -105,7 +108,7 @@ impl OwnFacts {
         let message = "writes are refused: an administrator has raised the CORRUPT alarm";
         let remedy = "find out why it was raised, as docs/operate/corruption.md describes. When the data is known to be \
                       intact, run `quoratectl alarm disarm`";
-        self.is_write_protected.then(|| finding(Critical, "CorruptAlarm", "", message.to_owned(), remedy))
+        self.is_write_protected.then(|| finding(Critical, Reason::CorruptAlarm, "", message.to_owned(), remedy))
     }
 
     fn address(&self) -> Option<ClusterFinding> {
@@ -116,7 +119,7 @@ impl OwnFacts {
             "if the flags are right, run `quoratectl member update {id} --peer-urls {flagged}`. Otherwise correct \
              --initial-advertise-peer-urls and --listen-peer-urls"
         );
-        Some(finding(Warning, "PeerUrlMismatch", name, message, &remedy))
+        Some(finding(Warning, Reason::PeerUrlMismatch, name, message, &remedy))
     }
 
     fn slowness(&self) -> Option<ClusterFinding> {
@@ -132,15 +135,21 @@ impl OwnFacts {
             // The description ends with advice.
             let evidence = slow.description.split_once("; ").filter(|_| may_be_distance);
             let message = format!("{name} is slow: {}", evidence.map_or(&*slow.description, |(figures, _)| figures));
-            return Some(self.lasting(slow.for_ms, finding(Warning, "MemberSlow", name, message, remedy)));
+            return Some(self.lasting(slow.for_ms, finding(Warning, Reason::MemberSlow, name, message, remedy)));
         }
         if self.flush_us >= DELAY_US_MAX {
             let message = format!("the log writes of {name} take {} ms", self.flush_us / 1_000);
-            return Some(finding(Notice, "DiskSlow", name, message, "use a faster disk, or remove other load from it"));
+            return Some(finding(
+                Notice,
+                Reason::DiskSlow,
+                name,
+                message,
+                "use a faster disk, or remove other load from it",
+            ));
         }
         let message = format!("{name} waits for the processor for {} ms", self.lateness_us / 1_000);
         let remedy = "raise its CPU limit, or remove other load from its machine";
-        (self.lateness_us >= DELAY_US_MAX).then(|| finding(Notice, "CpuStarved", name, message, remedy))
+        (self.lateness_us >= DELAY_US_MAX).then(|| finding(Notice, Reason::CpuStarved, name, message, remedy))
     }
 
     fn followers(&self) -> Vec<ClusterFinding> {
@@ -158,7 +167,7 @@ impl OwnFacts {
             } else if let Some(behind_ms) = peer.behind_ms.filter(|ms| *ms >= FOLLOWER_BEHIND_MS_MAX) {
                 let message = format!("{name} is {} s behind the leader", behind_ms / 1_000);
                 let (severity, reason) =
-                    if member.is_learner { (Notice, "MemberJoining") } else { (Warning, "MemberBehind") };
+                    if member.is_learner { (Notice, Reason::MemberJoining) } else { (Warning, Reason::MemberBehind) };
                 all.push(finding(severity, reason, &name, message, waiting(CATCH_UP)));
             }
         }
@@ -166,7 +175,13 @@ impl OwnFacts {
             let missing = policy.missing.join(", ");
             let message = format!("the replication policy {} requires {missing}, which is unavailable", policy.policy);
             let remedy = "restore those members, or relax the setting `synchronous` with `quoratectl settings`";
-            finding(if policy.degraded { Warning } else { Critical }, "ReplicationUnsatisfied", "", message, remedy)
+            finding(
+                if policy.degraded { Warning } else { Critical },
+                Reason::ReplicationUnsatisfied,
+                "",
+                message,
+                remedy,
+            )
         }));
         all
     }
@@ -176,6 +191,6 @@ impl OwnFacts {
         let for_ms = Some(self.now_ms.saturating_sub(counts.in_doubt_since_ms)).filter(|ms| *ms >= IN_DOUBT_MS_MAX)?;
         let message = format!("{} transaction(s) in doubt lock their keys", counts.in_doubt);
         let remedy = "find the coordinator with `quoratectl tx list`, and make it reachable";
-        Some(self.lasting(for_ms, finding(Warning, "TransactionsInDoubt", "", message, remedy)))
+        Some(self.lasting(for_ms, finding(Warning, Reason::TransactionsInDoubt, "", message, remedy)))
     }
 }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use quorate_findings::{CauseRank, FindingReason as Reason};
 use quorate_proto::quorate::v1::cluster_finding::Severity::{Critical, Notice, Warning};
 use quorate_proto::quorate::v1::peer_contact::Failure;
 use quorate_proto::quorate::v1::{ClusterFinding, FailedLink, MemberState, PeerContact};
 use quorate_raft::quorum::majority;
 use quorate_raft::types::MemberId;
 
-use super::{EFFECTS, FindingRemedy, REPLACE, SurveyFacts, finding, waiting};
+use super::{FindingRemedy, REPLACE, SurveyFacts, finding, waiting};
 use crate::features::load::OLDER_RELEASE;
 use crate::transport::PEER_SILENT_MS_MAX;
 
@@ -35,12 +36,12 @@ fn remedy_for_absence(for_ms: u64, has_quorum: bool) -> FindingRemedy {
 
 pub(super) fn member_down(name: &str, evidence: &str, for_ms: u64, has_quorum: bool) -> ClusterFinding {
     let remedy = remedy_for_absence(for_ms, has_quorum);
-    finding(Warning, "MemberDown", name, format!("{name} is unreachable: {evidence}"), remedy)
+    finding(Warning, Reason::MemberDown, name, format!("{name} is unreachable: {evidence}"), remedy)
 }
 
 pub(super) fn joining(name: &str) -> ClusterFinding {
     let remedy = waiting("wait until it has joined, or start it if it is not running");
-    finding(Notice, "MemberJoining", name, format!("{name} was added, but has not joined yet"), remedy)
+    finding(Notice, Reason::MemberJoining, name, format!("{name} was added, but has not joined yet"), remedy)
 }
 
 fn contact<'a>(from: &'a MemberState, to: &MemberState) -> Option<&'a PeerContact> {
@@ -67,29 +68,29 @@ impl BrokenLink<'_> {
         self.contact.failure().max(Failure::ConnectionFailed)
     }
 
-    fn reason_and_remedy(&self) -> (&'static str, FindingRemedy) {
+    fn reason_and_remedy(&self) -> (Reason, FindingRemedy) {
         match self.cause() {
             Failure::Tls => (
-                "PeerTlsFailed",
+                Reason::PeerTlsFailed,
                 "correct the peer certificates: each must be current, name the host of its member's peer URL, and come \
                  from a CA in every member's --peer-trusted-ca-file. The members reload their files \
                  without a restart".into(),
             ),
             Failure::Rejected => (
-                "PeerRejected",
+                Reason::PeerRejected,
                 "check the flags and the log of the process at that address. If the member has moved, correct its peer \
                  URL with `quoratectl member update`".into(),
             ),
             Failure::NameUnresolved => {
-                ("PeerNameUnresolved", "repair the DNS record or the resolver, and stop no member until then".into())
+                (Reason::PeerNameUnresolved, "repair the DNS record or the resolver, and stop no member until then".into())
             }
             _ if self.contact.for_ms < FIRST_CONNECTIONS_MS => (
-                "LinkDown",
+                Reason::LinkDown,
                 waiting("wait ten seconds, because one of them may be starting or overloaded, and stop no member. \
                      If this lasts, check the network between them"),
             ),
             Failure::None | Failure::NoResponse | Failure::ConnectionFailed => (
-                "LinkDown",
+                Reason::LinkDown,
                 "repair the network between these members: check firewalls, routes and --listen-peer-urls. Stop no \
                  member until then".into(),
             ),
@@ -217,7 +218,7 @@ impl<'a> SurveyFacts<'a> {
         let links = Vec::from_iter(pending.map(|(from, to)| failed_link(from, to)));
         let message = links.first().map(|link| format!("{} has not connected to {} yet", link.member, link.peer))?;
         let remedy = waiting("wait until it has, and stop no other member");
-        Some(ClusterFinding { links, ..finding(Warning, "LinkDown", "", message, remedy) })
+        Some(ClusterFinding { links, ..finding(Warning, Reason::LinkDown, "", message, remedy) })
     }
 
     fn lasting(self, for_ms: u64, found: ClusterFinding) -> ClusterFinding {
@@ -229,7 +230,13 @@ impl<'a> SurveyFacts<'a> {
         let name = &member.name;
         if member.error == OLDER_RELEASE {
             let remedy = "run `quoratectl status` against that member, or finish the upgrade";
-            return finding(Notice, "MemberOlder", name, format!("{name} was not examined: {OLDER_RELEASE}"), remedy);
+            return finding(
+                Notice,
+                Reason::MemberOlder,
+                name,
+                format!("{name} was not examined: {OLDER_RELEASE}"),
+                remedy,
+            );
         }
         // Another member can have lost its link long before, and the asking member can have started long after.
         let failing = self.contacts_with(member).filter(|one| one.failure() != Failure::None);
@@ -273,8 +280,11 @@ impl<'a> SurveyFacts<'a> {
                 .into()
         };
         let since_ms =
-            reported.iter().filter(|found| found.reason == "MemberNotReady").map(|found| found.since_ms).max();
-        Some(ClusterFinding { since_ms: since_ms.unwrap_or(0), ..finding(Critical, "NoQuorum", "", message, remedy) })
+            reported.iter().filter(|found| found.reason == Reason::MemberNotReady).map(|found| found.since_ms).max();
+        Some(ClusterFinding {
+            since_ms: since_ms.unwrap_or(0),
+            ..finding(Critical, Reason::NoQuorum, "", message, remedy)
+        })
     }
 
     /// Adds the findings about members and links to those that the members have `reported`, and removes their effects.
@@ -283,20 +293,24 @@ impl<'a> SurveyFacts<'a> {
         for member in self.members {
             let (name, is_missing) = (&member.name, !["", OLDER_RELEASE].contains(&member.error.as_str()));
             if is_missing || links.iter().any(|link| link.touches(name)) {
-                let is_effect =
-                    |reason: &str| EFFECTS.contains(&reason) || ["MemberDown", "MemberJoining"].contains(&reason);
+                let is_effect = |reason: &str| {
+                    CauseRank::of(reason) == CauseRank::Effect
+                        || matches!(Reason::parse(reason), Some(Reason::MemberDown | Reason::MemberJoining))
+                };
                 reported.retain(|found| found.member != *name || !is_effect(&found.reason));
             }
             if member.error.is_empty() {
                 // A member that responds is not lost, however long the leader has missed it.
-                for found in reported.iter_mut().filter(|found| found.member == *name && found.reason == "MemberDown") {
+                for found in
+                    reported.iter_mut().filter(|found| found.member == *name && found.reason == Reason::MemberDown)
+                {
                     remedy_for_absence(member.uptime_ms, false).set_in(found);
                 }
             } else if !links.iter().any(|link| link.to.id == member.id) {
                 reported.push(self.absence(member, outage.is_none()));
             }
         }
-        for found in reported.iter_mut().filter(|found| found.reason == "MemberNotReady" && outage.is_some()) {
+        for found in reported.iter_mut().filter(|found| found.reason == Reason::MemberNotReady && outage.is_some()) {
             waiting("wait for a quorum. Until then, a restarted member shows only the data of its last checkpoint")
                 .set_in(found);
         }

@@ -1,5 +1,6 @@
 //! The findings about a replica cluster and a demoted cluster.
 
+use quorate_findings::FindingReason as Reason;
 use quorate_member::health::{
     REPLICA_INTERRUPTION_MS_MAX, excess_lag_ms, is_follower_error_lasting, replica_lag_ms_max,
 };
@@ -36,7 +37,7 @@ pub(super) fn findings(replica: &ReplicaStatus, seed_grown_ms: u64, now_ms: u64)
             let remedy = waiting(
                 "wait for the switchover or the migration to finish. If its command was interrupted, run it again",
             );
-            Some(finding(Notice, "ClusterFenced", "", message, remedy))
+            Some(finding(Notice, Reason::ClusterFenced, "", message, remedy))
         }
         Role::Replica => of_replica(replica, seed_grown_ms, now_ms),
     }
@@ -58,7 +59,7 @@ fn of_replica(replica: &ReplicaStatus, seed_grown_ms: u64, now_ms: u64) -> Optio
         (Halt::None, None) if has_contact || (replica.position.is_none() && silent_ms <= SEED_PAUSE_MS_MAX) => {
             let message = "this replica is receiving the first copy of its source".to_owned();
             let remedy = waiting("wait; `quoratectl replica status` shows the progress");
-            return Some(finding(Notice, "ReplicaSeeding", "", message, remedy));
+            return Some(finding(Notice, Reason::ReplicaSeeding, "", message, remedy));
         }
         (Halt::None, None) if replica.position.is_some() => format!(
             "this replica has its source's data up to revision {}, but no follower is keeping it current",
@@ -73,7 +74,7 @@ fn of_replica(replica: &ReplicaStatus, seed_grown_ms: u64, now_ms: u64) -> Optio
     } else {
         "run `quoratectl replica status`, and check that `replica follow` runs"
     };
-    Some(finding(Warning, "ReplicaStuck", "", message, remedy))
+    Some(finding(Warning, Reason::ReplicaStuck, "", message, remedy))
 }
 
 fn follows_etcd(replica: &ReplicaStatus) -> bool {

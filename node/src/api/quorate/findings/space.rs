@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_findings::FindingReason as Reason;
 use quorate_member::health::NEARLY_FULL_PERCENT;
 use quorate_process::size;
 use quorate_proto::quorate::v1::ClusterFinding;
@@ -46,11 +47,23 @@ impl SpaceFacts {
     pub(super) fn findings(&self, name: &str) -> Vec<ClusterFinding> {
         let failed = self.of_checkpoint(name);
         let oversized = self.oversized_quota.as_ref().map(|why| {
-            finding(Notice, "QuotaTooLarge", name, format!("{name}: {why}"), "lower the quota, or raise that limit")
+            finding(
+                Notice,
+                Reason::QuotaTooLarge,
+                name,
+                format!("{name}: {why}"),
+                "lower the quota, or raise that limit",
+            )
         });
         let alarm = self.has_alarm.then(|| {
             let message = "an administrator has raised the NOSPACE alarm, so puts are refused".to_owned();
-            finding(Critical, "NoSpaceAlarm", "", message, "if it is no longer needed, run `quoratectl alarm disarm`")
+            finding(
+                Critical,
+                Reason::NoSpaceAlarm,
+                "",
+                message,
+                "if it is no longer needed, run `quoratectl alarm disarm`",
+            )
         });
         [self.of_data(name), self.of_volume(name), alarm, failed, oversized].into_iter().flatten().collect()
     }
@@ -71,7 +84,7 @@ impl SpaceFacts {
                 "do not restart the member. Take a backup, then free space on its volume or correct that error",
             ),
         };
-        let reason = if self.is_checkpoint_damaged { "CheckpointDamaged" } else { "CheckpointFailed" };
+        let reason = if self.is_checkpoint_damaged { Reason::CheckpointDamaged } else { Reason::CheckpointFailed };
         Some(finding(Warning, reason, name, message, remedy))
     }
 
@@ -81,13 +94,13 @@ impl SpaceFacts {
         if self.is_memory_low && !is_nearly_full {
             let message = format!("{REFUSED} by {name}, whose memory is almost exhausted; {usage}");
             let remedy = "raise its memory limit, or move other programs out of its machine or cgroup";
-            Some(finding(Critical, "StoreFull", name, message, remedy))
+            Some(finding(Critical, Reason::StoreFull, name, message, remedy))
         } else if self.is_full && !self.is_refused_for_disk {
-            Some(finding(Critical, "StoreFull", "", format!("{REFUSED}: {usage}"), FREE_SPACE))
+            Some(finding(Critical, Reason::StoreFull, "", format!("{REFUSED}: {usage}"), FREE_SPACE))
         } else if self.is_leader_full {
-            Some(finding(Critical, "StoreFull", "", format!("{REFUSED} by the leader; {usage}"), ASK_LEADER))
+            Some(finding(Critical, Reason::StoreFull, "", format!("{REFUSED} by the leader; {usage}"), ASK_LEADER))
         } else if is_nearly_full {
-            Some(finding(Warning, "StoreNearlyFull", "", usage, FREE_SPACE))
+            Some(finding(Warning, Reason::StoreNearlyFull, "", usage, FREE_SPACE))
         } else {
             self.growth.finding(self.data_limit.saturating_sub(self.data_bytes))
         }
@@ -97,17 +110,17 @@ impl SpaceFacts {
         let inodes = if self.is_disk_low && self.lacks_inodes { " and is running out of inodes" } else { "" };
         let free = format!("the volume of {name} has {} free{inodes}", size(self.free_bytes));
         let (severity, reason, message) = match (self.is_refused_for_disk, self.is_disk_low) {
-            (true, true) => (Critical, "DiskFull", format!("{REFUSED}: {free}")),
+            (true, true) => (Critical, Reason::DiskFull, format!("{REFUSED}: {free}")),
             (true, false) => {
                 let message = format!("{REFUSED}: too many voters are out of disk space or memory");
-                return Some(finding(Critical, "DiskFull", "", message, "follow the findings of those members"));
+                return Some(finding(Critical, Reason::DiskFull, "", message, "follow the findings of those members"));
             }
-            (false, true) => (Warning, "DiskFull", free),
+            (false, true) => (Warning, Reason::DiskFull, free),
             (false, false) if self.shortfall_bytes > 0 => {
                 let missing = size(self.shortfall_bytes);
                 (
                     Warning,
-                    "DiskNearlyFull",
+                    Reason::DiskNearlyFull,
                     format!("{free}, which is {missing} too little for a full checkpoint and the log"),
                 )
             }
@@ -120,7 +133,7 @@ impl SpaceFacts {
 /// Keeps the most specific findings about refused puts, and names the members whose volumes cause a refusal.
 pub(super) fn prefer_cause(all: &mut Vec<ClusterFinding>) {
     let is_secondhand = |found: &ClusterFinding| found.remedy == ASK_LEADER;
-    let is_general = |found: &ClusterFinding| found.reason == "StoreFull" && found.member.is_empty();
+    let is_general = |found: &ClusterFinding| found.reason == Reason::StoreFull && found.member.is_empty();
     for is_vague in [is_secondhand, is_general] {
         if all.iter().any(|found| found.message.starts_with(REFUSED) && !is_vague(found)) {
             all.retain(|found| !is_vague(found));
@@ -128,10 +141,10 @@ pub(super) fn prefer_cause(all: &mut Vec<ClusterFinding>) {
     }
     // Members learn of a refusal at different times.
     if all.iter().any(|found| is_general(found) && !is_secondhand(found)) {
-        all.retain(|found| !["StoreNearlyFull", "StoreFilling"].contains(&found.reason.as_str()));
+        all.retain(|found| found.reason != Reason::StoreNearlyFull && found.reason != Reason::StoreFilling);
     }
     let (mut of_cluster, of_members): (Vec<_>, Vec<_>) =
-        all.iter_mut().filter(|found| found.reason == "DiskFull").partition(|found| found.member.is_empty());
+        all.iter_mut().filter(|found| found.reason == Reason::DiskFull).partition(|found| found.member.is_empty());
     let names = BTreeSet::from_iter(of_members.iter().map(|found| found.member.as_str()));
     if let Some(found) = of_cluster.first_mut().filter(|_| !names.is_empty()) {
         found.message = format!("{} (full volumes: {})", found.message, Vec::from_iter(names).join(", "));

@@ -228,6 +228,27 @@ fn a_lost_quorum_precedes_a_full_store() {
 }
 
 #[test]
+fn a_full_volume_precedes_only_the_delays_of_its_own_member() {
+    let mut cluster = ReportedCluster::new();
+    cluster.members[0].findings = of_leader(|own| {
+        (own.is_disk_stalled, own.space.is_disk_low, own.status.slow) = (true, true, Some(Slowness::default()));
+    });
+    cluster.expect(&["Warning DiskFull m0, Warning DiskStalled m0, Warning MemberSlow m0"; 3]);
+    cluster.members[0].findings = of_leader(|own| own.space.is_disk_low = true);
+    cluster.members[1].findings = of_leader(|own| (own.status.name, own.is_disk_stalled) = ("m1".into(), true));
+    cluster.expect(&["Warning DiskStalled m1, Warning DiskFull m0"; 3]);
+}
+
+#[test]
+fn an_unknown_reason_is_listed_unchanged_between_causes_and_effects() {
+    let mut cluster = ReportedCluster::new();
+    cluster.members[0].findings = of_leader(|own| (own.is_disk_stalled, own.status.ready) = (true, false));
+    cluster.members[1].findings =
+        vec![ClusterFinding { severity: Warning.into(), reason: "FromNewerRelease".into(), ..Default::default() }];
+    cluster.expect(&["Warning DiskStalled m0, Warning FromNewerRelease, Warning MemberNotReady m0"; 3]);
+}
+
+#[test]
 fn a_new_learner_is_a_notice_for_ten_minutes() {
     for (for_ms, expected) in [(90_000, "Notice MemberJoining m2"), (LONG_MS, "Warning MemberDown m2")] {
         let mut cluster = ReportedCluster::new().isolate(2, Failure::Rejected, for_ms);
