@@ -69,6 +69,20 @@ reasons! {
         remedy: "Repair the DNS record or the resolver. Stop no member until then.",
         page: "operate/troubleshooting.md#members-cannot-reach-each-other",
     }
+    DiskError {
+        rank: Cause(54),
+        meaning: "A call to a member's disk has failed in the last 15 s, or has made the member exit.",
+        remedy: "Check the disk, the kernel log and the permissions of the data directory. Start the member if it has \
+                 exited.",
+        page: "operate/disk-faults.md#what-is-reported",
+    }
+    MemberFailed {
+        rank: Cause(56),
+        meaning: "A member cannot start because its data is damaged, or no longer votes because a write to its log \
+                  failed or it was removed from the cluster.",
+        remedy: "Replace the member once the cluster has a quorum. If it was removed, use another endpoint.",
+        page: "operate/troubleshooting.md#a-member-does-not-serve",
+    }
     DiskFull {
         rank: Cause(60),
         meaning: "A member's volume is full. The finding is critical if puts are refused.",
@@ -79,7 +93,7 @@ reasons! {
     DiskStalled {
         // It can cause `LinkDown`: a member accepts a restarted peer only after recording that start on its disk.
         rank: Cause(70),
-        meaning: "A flush of a member's log hangs.",
+        meaning: "A flush of a member's log, or another call to its disk, hangs.",
         remedy: "Check the disk and the kernel log, and remove other load from the disk.",
         page: "alerts.md#quoratediskstalled",
     }
@@ -108,12 +122,6 @@ reasons! {
         meaning: "A member is unreachable. A halted member is also down, and its log says why.",
         remedy: "Start the member, or check its log and its network. Replace it if its disk is lost and the cluster \
                  has a quorum.",
-        page: "operate/troubleshooting.md#a-member-does-not-serve",
-    }
-    MemberFailed {
-        rank: Independent,
-        meaning: "A member no longer votes, because a write to its log failed or it was removed from the cluster.",
-        remedy: "Replace the member. If it was removed, use another endpoint.",
         page: "operate/troubleshooting.md#a-member-does-not-serve",
     }
     MemberJoining {
@@ -193,7 +201,7 @@ reasons! {
     }
     CheckpointFailed {
         rank: Independent,
-        meaning: "A checkpoint did not fit on a member's volume, so its log keeps growing.",
+        meaning: "A checkpoint did not fit on a member's volume or could not be written, so its log keeps growing.",
         remedy: "Expand the volume, or remove other programs' files from it. Do not remove files from the data \
                  directory.",
         page: "operate/storage.md#when-space-runs-out",
@@ -207,9 +215,9 @@ reasons! {
     }
     LogDamaged {
         rank: Independent,
-        meaning: "A member's log has damage that has not been repaired.",
-        remedy: "Take a backup, and replace the member. Do not restart the only member.",
-        page: "alerts.md#quoratedatadamaged",
+        meaning: "A member's log has damage that the member has not repaired yet.",
+        remedy: "Do not restart the member until the finding ends, and check its disk. If it lasts, replace the member.",
+        page: "operate/disk-faults.md#what-is-reported",
     }
     RegistersLost {
         rank: Independent,

@@ -24,6 +24,8 @@ pub(crate) struct CheckpointProgress {
     running: Mutex<Option<RunningCheckpoint>>,
     /// Why the last checkpoint failed, until one succeeds.
     failure: Mutex<Option<String>>,
+    /// Whether that failure has another cause than a lack of space.
+    pub is_failure_of_disk: AtomicBool,
     failures: AtomicU64,
     /// Whether the last attempt to send the current checkpoint as a snapshot failed.
     has_transfer_failed: AtomicBool,

@@ -60,6 +60,7 @@ pub(crate) fn run(inputs: &Receiver<Checkpoint>, inbox: &Inbox, apply: &Sender<A
         progress.wanted_bytes.store(0, Ordering::Relaxed);
         let has_failed = written.is_err();
         has_rewrite_failed = has_failed && needs_rewrite(&shared.files);
+        progress.is_failure_of_disk.store(written.as_ref().is_err_and(|error| !is_shortage(error)), Ordering::Relaxed);
         unwritten = has_failed.then_some(kept);
         match written {
             Ok(true) => {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, mpsc};
+use std::sync::{Mutex, OnceLock, mpsc};
 
 use quorate_datadir::check::DirectoryDamage;
 use quorate_log::{LogError, VolumeSpace};
@@ -40,6 +40,8 @@ pub struct DiskHealth {
     pub repaired_segments: AtomicU64,
     /// What the checks have found, as far as it is not repaired.
     damage: Mutex<DirectoryDamage>,
+    /// The error that has stopped the member.
+    pub fatal_error: OnceLock<String>,
     chores: Mutex<Vec<AskedChore>>,
 }
 

@@ -103,6 +103,10 @@ impl Shared {
         state.catalog().incarnation().max(self.identity.incarnation)
     }
 
+    pub fn is_only_voter(&self) -> bool {
+        self.status.load().raft.newest_config.config.voters.iter().eq([&self.identity.member_id])
+    }
+
     /// Whether the driver has ended and the process is about to exit.
     pub fn is_ending(&self) -> bool {
         Arc::strong_count(&self.ending) == 1

@@ -67,7 +67,7 @@ impl DiskCheck {
     /// Returns once the member knows of no damage that would prevent a restart. The only voter first reads all its files,
     /// because no other member could repair them.
     pub(crate) fn prepare_stop(&self) -> ControlFlow<()> {
-        let (mut must_read, mut pause) = (self.is_only_voter() || self.has_damaged_files(), RETRY_PAUSE);
+        let (mut must_read, mut pause) = (self.shared.is_only_voter() || self.has_damaged_files(), RETRY_PAUSE);
         loop {
             if must_read {
                 self.pass(CheckSpeed::Full)?;
@@ -83,11 +83,6 @@ impl DiskCheck {
             self.sleep(pause)?;
             pause = (2 * pause).min(RETRY_PAUSE_MAX);
         }
-    }
-
-    pub(crate) fn is_only_voter(&self) -> bool {
-        let status = self.shared.status.load();
-        status.raft.committed_config.config.voters.iter().eq([&self.shared.identity.member_id])
     }
 
     /// Whether the member has found damage that would prevent a restart. This never waits for the disk.

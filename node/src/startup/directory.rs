@@ -1,6 +1,7 @@
 //! Opens the data directory of a starting member, or reports why the member must not serve from it.
 
 use anyhow::{Context, Result};
+use futures::future::join_all;
 use quorate_datadir::halted::HaltRecord;
 use quorate_datadir::layout;
 use quorate_datadir::start::{self, DirectoryState, IntactDirectory, OpenedDirectory, PermanentLoss};
@@ -94,13 +95,17 @@ impl DirectoryOpener<'_> {
                 }
                 DirectoryState::LostCheckpoint(lost) if repairs == REPAIRS_MAX => return Err(lost.error),
                 DirectoryState::DamagedLog { error, checkpoint } => {
-                    let repaired = damaged
-                        .serve_during(&listeners.peer, repair.log(options, checkpoint.map(|meta| *meta), error))
-                        .await;
+                    let repaired = while_repairing(
+                        listeners,
+                        damaged,
+                        fault,
+                        repair.log(options, checkpoint.map(|meta| *meta), error),
+                    )
+                    .await;
                     repaired.context(start::cannot_open(&args.dir()))?;
                 }
                 DirectoryState::LostCheckpoint(lost) => {
-                    damaged.serve_during(&listeners.peer, repair.checkpoint(*lost)).await?
+                    while_repairing(listeners, damaged, fault, repair.checkpoint(*lost)).await?
                 }
             }
             fault.send_replace(String::new());
@@ -117,4 +122,19 @@ impl DirectoryOpener<'_> {
         self.options.authenticator.scan_log(&recovered.entries, machine.applied_index());
         self.options.authenticator.check_flags(machine.catalog().auth())
     }
+}
+
+/// Answers the peers during `repair`. If the repair takes so long that it reports a fault, clients and probes no longer wait.
+async fn while_repairing(
+    listeners: &AllListeners,
+    damaged: &DamagedMember<'_>,
+    fault: &watch::Sender<String>,
+    repair: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let turn_away = async {
+        let _ = fault.subscribe().wait_for(|text| !text.is_empty()).await;
+        join_all(listeners.api.client.iter().chain(&listeners.api.metrics).map(|(socket, _)| socket.turn_away())).await;
+        std::future::pending().await
+    };
+    tokio::select! { repaired = damaged.serve_during(&listeners.peer, repair) => repaired, never = turn_away => never }
 }

@@ -7,12 +7,14 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use quorate_datadir::files::MemberFiles;
 use quorate_member::MemberInput;
+use quorate_state::ClusterVersion;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::threads::RunningThreads;
 use crate::config::args::Args;
 use crate::features::disk_check::DiskCheck;
 use crate::system::tasks;
+use crate::transport;
 
 /// The longest time that an exiting process waits for its connections to send their last responses.
 const LAST_RESPONSES_WITHIN: Duration = Duration::from_secs(1);
@@ -28,6 +30,8 @@ const CHECK_WITHIN: Duration = Duration::from_millis(500);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// How long an exiting process waits for its disk to record the ends of the log and the registers.
 const RECORDS_WITHIN: Duration = Duration::from_secs(2);
+/// How long a silent peer may delay the exit after a disk error.
+const ANNOUNCES_WITHIN: Duration = Duration::from_millis(500);
 
 static WAS_SIGNALED: AtomicBool = AtomicBool::new(false);
 /// Setting this extends the shutdown's deadline once.
@@ -75,12 +79,22 @@ pub(super) async fn until_the_end(
             let _ = tokio::join!(
                 tokio::time::timeout(limit, exiting.closed()),
                 tokio::time::sleep(LAST_MESSAGES),
+                announce_disk_error(check),
                 record_ends(check.shared.files.clone(), log, records_limit)
             );
             result
         }
         served = served => served,
         () = second_signal => Ok(()),
+    }
+}
+
+/// Tells the peers why this member exits, if a disk error is the cause.
+async fn announce_disk_error(DiskCheck { shared, local, .. }: &DiskCheck) {
+    if let Some(why) = shared.disk.fatal_error.get()
+        && shared.state.overview().cluster_version() >= ClusterVersion::V0_7
+    {
+        let _ = tokio::time::timeout(ANNOUNCES_WITHIN, transport::announce_exit(local, why)).await;
     }
 }
 
@@ -100,7 +114,7 @@ async fn record_ends(files: Arc<MemberFiles>, log: std::thread::JoinHandle<()>, 
 async fn await_restartable(check: &Arc<DiskCheck>) {
     let (preparing, began) = (check.clone(), Instant::now());
     let mut prepared = tokio::task::spawn_blocking(move || preparing.prepare_stop());
-    let patience = if check.is_only_voter() { STOPS_WITHIN } else { CHECK_WITHIN };
+    let patience = if check.shared.is_only_voter() { STOPS_WITHIN } else { CHECK_WITHIN };
     let read_bytes = || check.shared.disk.scrub_bytes.load(Ordering::Relaxed);
     let (mut progress, mut had_damage, mut is_refused) = ((read_bytes(), began), false, false);
     while tokio::time::timeout(CHECK_EVERY, &mut prepared).await.is_err() {
@@ -114,7 +128,7 @@ async fn await_restartable(check: &Arc<DiskCheck>) {
         if has_damage && !std::mem::replace(&mut had_damage, true) {
             tracing::warn!("the shutdown waits until the damaged files are rewritten");
         }
-        if is_late && !check.is_only_voter() {
+        if is_late && !check.shared.is_only_voter() {
             return tracing::error!("stopping with damaged files: this member may have to be replaced");
         }
         if is_late && !std::mem::replace(&mut is_refused, true) {
@@ -123,7 +137,7 @@ async fn await_restartable(check: &Arc<DiskCheck>) {
                  signal ends it"
             );
         }
-        if had_damage || check.is_only_voter() {
+        if had_damage || check.shared.is_only_voter() {
             IS_POSTPONED.store(true, Ordering::Relaxed);
         }
     }

@@ -11,6 +11,9 @@ pub(crate) const PEER_SILENT_MS_MAX: u64 = 6_000;
 /// The connections whose failures are recorded.
 const WATCHED: [ConnectionPurpose; 3] = [ConnectionPurpose::Control, ConnectionPurpose::Bulk, ConnectionPurpose::Load];
 
+/// The beginning of the error that is reported for a peer that has announced its exit after a disk error.
+pub(crate) const HAS_EXITED: &str = "it has exited: ";
+
 pub(crate) type ContactError = (Failure, String);
 
 #[derive(Debug)]
@@ -20,13 +23,21 @@ pub(crate) struct ContactRecord {
     /// When the peer became reachable or unreachable.
     since: Option<Time>,
     heard_at: Option<Time>,
+    /// The boot nonce of the peer's last process and its disk error, if that error has ended the process.
+    pub(super) last_exit: Option<(u64, String)>,
     pub clock_offset_ms: Option<i64>,
 }
 
 impl Default for ContactRecord {
     fn default() -> ContactRecord {
         let pending = Some((Failure::NoResponse, "there is no connection yet".to_owned()));
-        ContactRecord { errors: [pending, None, None], since: None, heard_at: None, clock_offset_ms: None }
+        ContactRecord {
+            errors: [pending, None, None],
+            since: None,
+            heard_at: None,
+            last_exit: None,
+            clock_offset_ms: None,
+        }
     }
 }
 
@@ -65,6 +76,9 @@ impl ContactRecord {
 
     pub(crate) fn report(&self, id: MemberId, now: Time) -> PeerContact {
         let (failure, error) = self.error().cloned().unwrap_or_default();
+        let exit =
+            self.last_exit.as_ref().filter(|_| !matches!(failure, Failure::None | Failure::Rejected | Failure::Tls));
+        let error = exit.map_or(error, |(_, why)| format!("{HAS_EXITED}{why}"));
         PeerContact {
             id: id.0,
             failure: failure.into(),

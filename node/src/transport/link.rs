@@ -115,8 +115,12 @@ pub(super) fn contact_error(error: &anyhow::Error) -> ContactError {
     } else {
         Failure::ConnectionFailed
     };
-    // The text can come from whatever listens at the address.
-    (failure, format!("{error:#}").chars().filter(|letter| !letter.is_control()).take(ERROR_CHARS_MAX).collect())
+    (failure, reportable(&format!("{error:#}")))
+}
+
+/// Limits a text that can come from whatever listens at a peer's address.
+pub(super) fn reportable(text: &str) -> String {
+    text.chars().filter(|letter| !letter.is_control()).take(ERROR_CHARS_MAX).collect()
 }
 
 /// Resolves the host name of a URL. The result is not cached, because a restarted pod has a new address.

@@ -137,7 +137,7 @@ async fn connection(
     }
     match hello.purpose {
         ConnectionPurpose::Members => members(&mut stream, local).await,
-        ConnectionPurpose::Repair => repairs::answer(&mut stream, local).await,
+        ConnectionPurpose::Repair => repairs::answer(&mut stream, local, &hello).await,
         ConnectionPurpose::Restore => restores::answer(&mut stream, *hello, local.handlers.restores.get()?).await,
         ConnectionPurpose::Leases => leases::answer(stream, local).await,
         ConnectionPurpose::Registers => registers::answer(stream, local, hello.member).await,
@@ -161,6 +161,7 @@ async fn connection(
 
 fn note_link(local: &Local, hello: &Hello) {
     local.learn_announced_urls(hello);
+    local.traffic.of(hello.member).contact().last_exit.take_if(|(boot_nonce, _)| *boot_nonce != hello.boot_nonce);
     if local.peer_restarts.note(hello.member, hello.boot_nonce) {
         local.traffic.of(hello.member).contact().note_return(clock::now());
     }

@@ -50,7 +50,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 pub(crate) use checks::ask_check;
-pub(crate) use contact::PEER_SILENT_MS_MAX;
+pub(crate) use contact::{HAS_EXITED, PEER_SILENT_MS_MAX};
 use frame::FRAME_HEADER_BYTES;
 pub use frame::{ConnectionPurpose, Frame, Hello};
 pub(crate) use handlers::PeerHandlers;
@@ -67,11 +67,11 @@ pub(crate) use listener::serve;
 pub(crate) use load::{LoadLinks, PeerLoadRequest};
 pub(crate) use peer_restarts::PeerRestarts;
 pub(crate) use registers::RegisterLinks;
-pub(crate) use repairs::{ask_checkpoint, fitting_answer, offer_entries};
+pub(crate) use repairs::{announce_exit, ask_checkpoint, fitting_answer, offer_entries};
 pub(crate) use restores::{RestoreCall, ask_restore, serve_restores};
 use shared::SharedSocket;
 pub(crate) use traffic::{PeerTraffic, Traffic};
-pub(crate) use unstarted::DamagedMember;
+pub(crate) use unstarted::{CANNOT_START, DamagedMember};
 
 use crate::config::urls::{is_loopback, share_an_address};
 use crate::mailbox::inbox::Inbox;

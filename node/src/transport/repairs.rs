@@ -1,16 +1,18 @@
-//! Fetches log entries or a checkpoint from a peer to repair a data directory. The requests are read-only, so any member of
-//! the cluster may send them.
+//! The messages of a member whose disk has failed. It fetches log entries or a checkpoint for a repair, or says why it
+//! exits. None of them changes a peer's data, so any member of the cluster may send them.
 
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
+use futures::future::join_all;
 use quorate_datadir::checkpoints::{Snapshots, Staged};
 use quorate_log::{MissingEntries, Repair};
+use quorate_process::locked;
 use quorate_raft::types::{Entry, Index};
 use tokio::sync::oneshot;
 
-use super::frame::{Frame, Hello};
-use super::link::{connect, read_frame, write_frame};
+use super::frame::{ConnectionPurpose, Frame, Hello};
+use super::link::{connect, read_frame, reportable, write_frame};
 use super::{Local, snapshots};
 use crate::mailbox::channels::DriverInput;
 use crate::tls::{ListenerGroup, Stream};
@@ -85,14 +87,29 @@ async fn ask_entries(url: &str, peer_tls: &ListenerGroup, hello: &Hello, range: 
     Ok(entries)
 }
 
+/// Tells the reachable peers which disk error ends this process, so that they can report it. This needs cluster version 0.7.
+pub(crate) async fn announce_exit(local: &Local, why: &str) {
+    let (_, config) = locked(&local.members).clone();
+    let hello = &Hello { purpose: ConnectionPurpose::Repair, ..local.hello.clone() };
+    let tell = |peer| async move {
+        let mut stream = connect(&local.urls_of(peer), &local.peer_tls, hello).await?;
+        write_frame(&mut stream, &Frame::Welcome { refusal: Some(why.to_owned().into()) }).await
+    };
+    join_all(config.members.keys().copied().filter(|peer| *peer != hello.member).map(tell)).await;
+}
+
 /// Serves requests until the peer closes the connection.
-pub(super) async fn answer(stream: &mut Stream, local: &Local) -> Result<()> {
+pub(super) async fn answer(stream: &mut Stream, local: &Local, hello: &Hello) -> Result<()> {
     loop {
         let (first, last) = match read_frame(stream).await? {
             Frame::EntriesRequest { first, last } => (first, last),
             Frame::SnapshotFrom { .. } => {
                 let chain = local.snapshots.newest().context("there is no checkpoint to send yet")?;
                 return snapshots::send_chain(stream, local, chain.meta.term, &chain, &mut 0).await;
+            }
+            Frame::Welcome { refusal: Some(exit) } => {
+                local.traffic.of(hello.member).contact().last_exit = Some((hello.boot_nonce, reportable(&exit.why)));
+                return Ok(());
             }
             _ => bail!("unexpected request frame"),
         };

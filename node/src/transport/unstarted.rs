@@ -94,7 +94,8 @@ impl<'a> DamagedMember<'a> {
 
     async fn answer(&self, mut stream: Stream, hello: &Hello) -> Result<()> {
         if hello.purpose != ConnectionPurpose::Repair {
-            let why = self.fault_text.borrow().clone();
+            // The later sentences are the remedy, which the peers choose by what they know of the quorum.
+            let why = self.fault_text.borrow().split(". ").next().unwrap_or_default().to_owned();
             ensure!(!why.is_empty(), "this member is still repairing its data");
             return write_frame(&mut stream, &Frame::Welcome { refusal: Some(format!("{CANNOT_START}{why}").into()) })
                 .await;

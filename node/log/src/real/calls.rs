@@ -23,7 +23,6 @@ pub struct DiskCalls {
     pub running: Vec<DiskCall>,
     /// The last call that failed because of the disk, with the operating system's error.
     pub last_failure: Option<(DiskCall, String)>,
-    pub failure_count: u64,
 }
 
 impl DiskCalls {
@@ -34,8 +33,7 @@ impl DiskCalls {
 }
 
 fn calls() -> MutexGuard<'static, DiskCalls> {
-    static CALLS: Mutex<DiskCalls> =
-        Mutex::new(DiskCalls { running: Vec::new(), last_failure: None, failure_count: 0 });
+    static CALLS: Mutex<DiskCalls> = Mutex::new(DiskCalls { running: Vec::new(), last_failure: None });
     CALLS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -63,7 +61,6 @@ pub(super) fn observe<T>(
     }
     if let Some(error) = result.as_ref().err().filter(|error| is_failure(error)) {
         calls.last_failure = Some((DiskCall { at: Instant::now(), ..call }, error.to_string()));
-        calls.failure_count += 1;
     }
     result
 }

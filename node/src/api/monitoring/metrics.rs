@@ -447,10 +447,14 @@ fn disk(page: &mut Page, disk: &DiskHealth) {
     let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
     page.counter(
         &["quorate_scrub_passes_total"],
-        "Completed checks of all full log segments for damage.",
+        "Completed checks of the data directory for damage.",
         of(&disk.scrub_passes),
     );
-    page.counter(&["quorate_scrub_bytes_total"], "Bytes read to check log segments for damage.", of(&disk.scrub_bytes));
+    page.counter(
+        &["quorate_scrub_bytes_total"],
+        "Bytes read to check the data directory for damage.",
+        of(&disk.scrub_bytes),
+    );
     page.counter(
         &["quorate_log_segments_damaged_total", "quorate_rot_found_total"],
         "Damaged log segments that were found.",

@@ -7,6 +7,7 @@
 
 mod certificates;
 mod clocks;
+mod disk;
 mod flood;
 mod limits;
 mod member;
@@ -25,6 +26,7 @@ use quorate_proto::quorate::v1::diagnosis::Verdict;
 use quorate_proto::quorate::v1::{ClusterFinding, MemberState, TopResponse};
 use quorate_raft::types::Membership;
 
+pub(super) use disk::DiskFacts;
 pub(super) use limits::{DataGrowth, LimitKind};
 pub(super) use member::OwnFacts;
 pub(super) use replica::SeedProgress;

@@ -183,7 +183,7 @@ pub struct Args {
     /// follows the volume and the memory, up to 64 MiB
     #[arg(long, value_parser = units::size::<u64>)]
     pub log_segment_bytes: Option<u64>,
-    /// Seconds between two checks of the log and the checkpoint for damage on disk; 0 turns the checks off
+    /// Seconds between two checks of the data directory for damage; 0 turns the checks off
     #[arg(long, default_value_t = 3600, value_parser = units::seconds)]
     pub scrub_interval: u64,
     /// Time between two audits: the leader sends a probe write through one member, reads it through the others, and

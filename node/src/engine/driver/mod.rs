@@ -265,12 +265,13 @@ impl Driver {
                 self.staged = None;
                 stepped
             }
-            DriverInput::WriteFailed { error } => self.stop_with_error(
-                now,
-                &format!(
+            DriverInput::WriteFailed { error } => {
+                let why = format!(
                     "writing to the log failed, so this member can no longer vote or acknowledge entries: {error}"
-                ),
-            ),
+                );
+                self.out.shared.disk.fatal_error.get_or_init(|| error);
+                self.stop_with_error(now, &why)
+            }
             DriverInput::Called { call, caller_urls } => self.on_call(&call, caller_urls),
             DriverInput::Halt { why } => Err(self.halt(HaltRecord::new(why))),
             DriverInput::NoMemoryToLoad => self.step(now, MemberInput::WriteFailed).and(Err(NoMemoryToLoad.into())),

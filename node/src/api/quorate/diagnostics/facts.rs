@@ -1,13 +1,17 @@
 //! Gathers the facts by which this member judges itself.
 
+use std::sync::atomic::Ordering;
+
+use quorate_log::{DiskCall, DiskCalls};
 use quorate_member::slowness::SlowCause;
 use quorate_process::locked;
+use quorate_proto::admin::v1::StatusResponse;
 use quorate_state::transaction::TRANSACTIONS_MAX;
 use quorate_state::{LEASES_MAX, SESSIONS_MAX};
 
 use crate::api::middleware::quarantine;
 use crate::api::quorate::admin::AdminApi;
-use crate::api::quorate::findings::{LimitKind, OwnFacts, SpaceFacts};
+use crate::api::quorate::findings::{DiskFacts, LimitKind, OwnFacts, SpaceFacts};
 use crate::api::request::Call;
 use crate::features::transactions::unix_ms;
 use crate::system::port::PortKind;
@@ -37,20 +41,37 @@ impl Call<AdminApi> {
                 is_refused_for_disk: handle.disk().is_growth_refused(),
                 is_memory_low: handle.memory().is_low(),
                 checkpoint_failure: handle.checkpoints().failure(),
+                is_failure_of_disk: handle.checkpoints().is_failure_of_disk.load(Ordering::Relaxed),
                 is_checkpoint_damaged: handle.shared.files.snapshots.is_damaged(),
                 oversized_quota: handle.memory().why_quota_is_too_large(),
             },
+            disk: self.disk_facts(&status),
             status,
             certificates: self.tls.certificate_facts(stored.map_or(&[], |info| &info.peer_urls)),
             limits: self.limits_in_use(),
             peer_url_mismatch: handle.shared.peer_url_mismatch.load().as_deref().cloned(),
             is_write_protected: overview.catalog().is_write_protected(),
             is_quarantined: quarantine::applies(&handle.shared),
-            is_disk_stalled: node.raft.is_stalled,
             flush_us: node.delays.of(SlowCause::Disk).typical_us,
             lateness_us: node.delays.of(SlowCause::Cpu).typical_us,
             seed_grown_ms,
             now_ms: unix_ms(),
+        }
+    }
+
+    fn disk_facts(&self, status: &StatusResponse) -> DiskFacts {
+        let (shared, calls) = (&self.handle().shared, DiskCalls::of_process());
+        let describe = |call: &DiskCall, outcome: &str| {
+            (format!("{} {}{outcome}", call.operation, call.path.display()), call.at.elapsed().as_millis() as u64)
+        };
+        DiskFacts {
+            is_log_stalled: shared.status.load().raft.is_stalled,
+            oldest_call: calls.running.first().map(|call| describe(call, "")),
+            last_error: calls.last_failure.map(|(call, error)| describe(&call, &format!(" failed: {error}"))),
+            damage: shared.disk.damage(),
+            register_fault: status.registers.as_ref().map(|registers| registers.silent.clone()).unwrap_or_default(),
+            are_registers_loaded: shared.files.ends.registers.current().is_some(),
+            is_only_voter: shared.is_only_voter(),
         }
     }
 

@@ -7,7 +7,7 @@ use quorate_proto::quorate::v1::ClusterFinding;
 use quorate_proto::quorate::v1::cluster_finding::Severity::{Critical, Notice, Warning};
 
 use super::reachability::{joining, member_down};
-use super::{LimitKind, REPLACE, SpaceFacts, certificates, finding, limits, replica, waiting};
+use super::{DiskFacts, LimitKind, REPLACE, SpaceFacts, certificates, finding, limits, replica, waiting};
 use crate::tls::CertificateFacts;
 
 /// A delay that is worth a notice even if all members have it.
@@ -30,7 +30,7 @@ pub(in crate::api::quorate) struct OwnFacts {
     /// Whether an administrator has raised the CORRUPT alarm.
     pub is_write_protected: bool,
     pub is_quarantined: bool,
-    pub is_disk_stalled: bool,
+    pub disk: DiskFacts,
     pub flush_us: u64,
     pub lateness_us: u64,
     /// When this member last saw the first seed of a replica start or grow, or 0.
@@ -62,7 +62,6 @@ impl OwnFacts {
 
     fn damage(&self) -> Vec<ClusterFinding> {
         let (status, name) = (&self.status, &self.status.name);
-        let registers = status.registers.as_ref().map(|registers| registers.silent.as_str());
         let checks = [
             (
                 self.is_quarantined.then_some("a CORRUPT alarm stops requests"),
@@ -70,23 +69,12 @@ impl OwnFacts {
                 "run `quoratectl alarm list`, and follow docs/operate/corruption.md",
             ),
             (Some(&status.consistency_violation), (Warning, Reason::Inconsistent), "follow docs/operate/corruption.md"),
-            (
-                (status.rot_open > 0).then_some("its log is damaged"),
-                (Warning, Reason::LogDamaged),
-                "take a backup, and replace the member; do not restart the only member",
-            ),
-            (registers, (Warning, Reason::RegistersLost), REPLACE),
-            (
-                self.is_disk_stalled.then_some("a write to its log has not finished"),
-                (Warning, Reason::DiskStalled),
-                "check its disk and its kernel log, and remove other load from the disk",
-            ),
         ];
         let found = checks.into_iter().filter_map(|(why, (severity, reason), remedy)| {
             let why = why.filter(|why| !why.is_empty())?;
             Some(finding(severity, reason, name, format!("{name}: {why}"), remedy))
         });
-        found.collect()
+        found.chain(self.disk.findings(name)).collect()
     }
 
     fn participation(&self) -> Option<ClusterFinding> {

@@ -47,6 +47,8 @@ fn place(found: &ClusterFinding, all: &[ClusterFinding], is_stuck: bool) -> Find
         Some(Reason::DiskFull) if !member_has(Reason::DiskStalled) && !member_has(Reason::MemberSlow) => {
             CauseRank::Independent
         }
+        // The member was removed.
+        Some(Reason::MemberFailed) if !needs_action(found) => CauseRank::Independent,
         _ => CauseRank::of(&found.reason),
     };
     FindingPlace {
@@ -58,6 +60,10 @@ fn place(found: &ClusterFinding, all: &[ClusterFinding], is_stuck: bool) -> Find
         },
         urgency: match rank {
             CauseRank::Cause(_) if is_stuck => FindingUrgency::ExplainsOutage,
+            // The remedies of these allow for an outage, and a failing disk also makes a volume count as full.
+            CauseRank::Cause(_) if matches!(reason, Some(Reason::DiskError | Reason::MemberFailed)) => {
+                FindingUrgency::ExplainsOutage
+            }
             CauseRank::Outage => FindingUrgency::Outage,
             _ => FindingUrgency::Other,
         },

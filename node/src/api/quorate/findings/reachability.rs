@@ -9,9 +9,9 @@ use quorate_proto::quorate::v1::{ClusterFinding, FailedLink, MemberState, PeerCo
 use quorate_raft::quorum::majority;
 use quorate_raft::types::MemberId;
 
-use super::{FindingRemedy, REPLACE, SurveyFacts, finding, waiting};
+use super::{FindingRemedy, REPLACE, SurveyFacts, disk, finding, waiting};
 use crate::features::load::OLDER_RELEASE;
-use crate::transport::PEER_SILENT_MS_MAX;
+use crate::transport::{CANNOT_START, PEER_SILENT_MS_MAX};
 
 /// Members reconnect within this time after a restart.
 const RECONNECT_MS: u64 = 3_000;
@@ -147,6 +147,7 @@ impl<'a> SurveyFacts<'a> {
     fn refuses(self, member: &'a MemberState) -> bool {
         contact(self.own, member).is_some_and(|own| match own.failure() {
             Failure::Tls => true,
+            _ if own.error.contains(CANNOT_START) => false,
             // A new member's predecessor may still be exiting.
             Failure::Rejected => self.has_joined(member),
             _ => false,
@@ -307,7 +308,12 @@ impl<'a> SurveyFacts<'a> {
                     remedy_for_absence(member.uptime_ms, false).set_in(found);
                 }
             } else if !links.iter().any(|link| link.to.id == member.id) {
-                reported.push(self.absence(member, outage.is_none()));
+                let absence = self.absence(member, outage.is_none());
+                let cause = self.contacts_with(member).find_map(|one| disk::of_absent(name, one, outage.is_none()));
+                // The process at the address of a new member may still be its predecessor.
+                let cause = cause.filter(|_| self.has_joined(member));
+                reported.extend(cause.map(|found| ClusterFinding { since_ms: absence.since_ms, ..found }));
+                reported.push(absence);
             }
         }
         for found in reported.iter_mut().filter(|found| found.reason == Reason::MemberNotReady && outage.is_some()) {

@@ -39,6 +39,8 @@ pub(in crate::api::quorate) struct SpaceFacts {
     pub is_refused_for_disk: bool,
     pub is_memory_low: bool,
     pub checkpoint_failure: Option<String>,
+    /// Whether that failure has another cause than a lack of space.
+    pub is_failure_of_disk: bool,
     pub is_checkpoint_damaged: bool,
     pub oversized_quota: Option<String>,
 }
@@ -73,7 +75,7 @@ impl SpaceFacts {
             (false, None) => return None,
             (false, Some(why)) => (
                 format!("{name} cannot write a checkpoint, so its log grows until it is out of space: {why}"),
-                FREE_VOLUME,
+                if self.is_failure_of_disk { super::disk::CHECK_DISK } else { FREE_VOLUME },
             ),
             (true, None) => (
                 format!("the checkpoint of {name} is damaged, and is being rewritten from memory"),

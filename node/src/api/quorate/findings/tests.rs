@@ -1,6 +1,6 @@
 //! Builds the states that members report after each fault, and checks the findings.
 
-use quorate_proto::admin::v1::{Member, Progress, RegisterStatus, Replication, Slowness, TransactionCounts};
+use quorate_proto::admin::v1::{Member, Progress, Replication, Slowness, TransactionCounts};
 use quorate_proto::quorate::v1::PeerContact;
 use quorate_proto::quorate::v1::peer_contact::Failure;
 use quorate_raft::types::{MemberId, MemberInfo};
@@ -54,17 +54,20 @@ fn each_fault_of_a_member_has_its_finding() {
     check("Warning MemberSlow m0", |own| own.status.slow = Some(Slowness::default()));
     check("Notice DiskSlow m0", |own| own.flush_us = 100_000);
     check("Notice CpuStarved m0", |own| own.lateness_us = 100_000);
-    check("Warning DiskStalled m0", |own| own.is_disk_stalled = true);
+    check("Warning DiskStalled m0", |own| own.disk.is_log_stalled = true);
     check("Warning MemberNotReady m0", |own| own.status.ready = false);
     check("Warning MemberFailed m0", |own| own.status.fault = "a write failed".into());
-    check("Warning LogDamaged m0", |own| own.status.rot_open = 1);
+    check("Warning LogDamaged m0", |own| own.disk.damage.log = [Default::default()].into());
+    check("Warning DiskStalled m0", |own| own.disk.oldest_call = Some((String::new(), 5_000)));
+    check("", |own| own.disk.oldest_call = Some((String::new(), 4_999)));
+    check("Warning DiskError m0", |own| own.disk.last_error = Some((String::new(), 14_999)));
+    check("", |own| own.disk.last_error = Some((String::new(), 15_000)));
+    check("Warning DiskError m0", |own| own.disk.damage.failures = vec![String::new()]);
     check("Warning Inconsistent m0", |own| own.status.consistency_violation = "hashes differ".into());
     check("Critical CorruptAlarm m0", |own| own.is_quarantined = true);
     check("Critical CorruptAlarm", |own| own.is_write_protected = true);
     check("Warning PeerUrlMismatch m0", |own| own.peer_url_mismatch = Some(Default::default()));
-    check("Warning RegistersLost m0", |own| {
-        own.status.registers = Some(RegisterStatus { silent: "lost".into(), ..Default::default() });
-    });
+    check("Warning RegistersLost m0", |own| own.disk.register_fault = "lost".into());
     check("Critical ReplicationUnsatisfied", |own| own.status.replication = Some(Replication::default()));
     check("Warning MemberDown m2", silence_follower);
     check("Warning MemberBehind m2", |own| own.status.progress[0].behind_ms = Some(5_000));
@@ -185,6 +188,22 @@ fn a_replacement_is_advised_only_after_a_minute_and_with_a_quorum() {
 }
 
 #[test]
+fn the_disk_fault_of_an_absent_member_comes_first_with_and_without_a_quorum() {
+    use crate::transport::{CANNOT_START, HAS_EXITED};
+    for (failure, error, reason) in
+        [(Failure::Rejected, CANNOT_START, "MemberFailed"), (Failure::ConnectionFailed, HAS_EXITED, "DiskError")]
+    {
+        let mut cluster = ReportedCluster::new().isolate(2, failure, 9_000);
+        cluster.contact(0, 2).error = format!("{error}its log is short");
+        cluster.expect(&[&format!("Warning {reason} m2, Warning MemberDown m2")]);
+        assert!(cluster.through(0)[0].remedy.contains("replace"));
+        let lost = cluster.isolate(1, Failure::ConnectionFailed, 9_000).through(0);
+        assert_eq!(summary(&lost[..2]), format!("Warning {reason} m2, Critical NoQuorum"));
+        assert!(lost[0].message.ends_with("its log is short") && !lost[0].remedy.contains("replace"));
+    }
+}
+
+#[test]
 fn a_member_that_has_just_returned_needs_no_repair() {
     let mut cluster = ReportedCluster::new().cut(&[(1, 2)], Failure::ConnectionFailed, LONG_MS);
     cluster.contact(1, 2).silent_ms = Some(LONG_MS);
@@ -199,7 +218,7 @@ fn a_link_needs_a_repair_only_if_neither_a_start_nor_a_disk_explains_it() {
     let cut = |for_ms| ReportedCluster::new().cut(&[(1, 0)], Failure::NoResponse, for_ms);
     assert_eq!([9_000, 10_000].map(|for_ms| needs_action(&cut(for_ms).through(0)[0])), [false, true]);
     let mut cluster = cut(LONG_MS);
-    cluster.members[0].findings = of_leader(|own| own.is_disk_stalled = true);
+    cluster.members[0].findings = of_leader(|own| own.disk.is_log_stalled = true);
     cluster.members[2].relayed_findings = to_relay(&cluster.members[..2]);
     cluster.expect(&["Warning DiskStalled m0, Warning LinkDown"; 3]);
 }
@@ -207,7 +226,7 @@ fn a_link_needs_a_repair_only_if_neither_a_start_nor_a_disk_explains_it() {
 #[test]
 fn a_relayed_finding_is_ignored_if_its_member_responds_or_is_down() {
     let mut cluster = ReportedCluster::new();
-    cluster.members[2].relayed_findings = of_leader(|own| own.is_disk_stalled = true);
+    cluster.members[2].relayed_findings = of_leader(|own| own.disk.is_log_stalled = true);
     cluster.expect(&[""; 3]);
     assert!(to_relay(&cluster.members).is_empty());
     assert_eq!(summary(&cluster.isolate(0, Failure::ConnectionFailed, 9_000).through(1)), "Warning MemberDown m0");
@@ -231,18 +250,18 @@ fn a_lost_quorum_precedes_a_full_store() {
 fn a_full_volume_precedes_only_the_delays_of_its_own_member() {
     let mut cluster = ReportedCluster::new();
     cluster.members[0].findings = of_leader(|own| {
-        (own.is_disk_stalled, own.space.is_disk_low, own.status.slow) = (true, true, Some(Slowness::default()));
+        (own.disk.is_log_stalled, own.space.is_disk_low, own.status.slow) = (true, true, Some(Slowness::default()));
     });
     cluster.expect(&["Warning DiskFull m0, Warning DiskStalled m0, Warning MemberSlow m0"; 3]);
     cluster.members[0].findings = of_leader(|own| own.space.is_disk_low = true);
-    cluster.members[1].findings = of_leader(|own| (own.status.name, own.is_disk_stalled) = ("m1".into(), true));
+    cluster.members[1].findings = of_leader(|own| (own.status.name, own.disk.is_log_stalled) = ("m1".into(), true));
     cluster.expect(&["Warning DiskStalled m1, Warning DiskFull m0"; 3]);
 }
 
 #[test]
 fn an_unknown_reason_is_listed_unchanged_between_causes_and_effects() {
     let mut cluster = ReportedCluster::new();
-    cluster.members[0].findings = of_leader(|own| (own.is_disk_stalled, own.status.ready) = (true, false));
+    cluster.members[0].findings = of_leader(|own| (own.disk.is_log_stalled, own.status.ready) = (true, false));
     cluster.members[1].findings =
         vec![ClusterFinding { severity: Warning.into(), reason: "FromNewerRelease".into(), ..Default::default() }];
     cluster.expect(&["Warning DiskStalled m0, Warning FromNewerRelease, Warning MemberNotReady m0"; 3]);
