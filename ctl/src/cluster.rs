@@ -10,6 +10,7 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::quorate::v1::DiagnoseRequest;
 use quorate_proto::quorate::v1::diagnosis::Verdict;
+use quorate_units::counted_as;
 use serde_json::{Value, json};
 
 use crate::OutputFormat;
@@ -124,7 +125,7 @@ async fn status(invocation: &Invocation) -> Result<()> {
     if let Some(mixed) = mixed_clusters {
         bail!(mixed);
     }
-    ensure!(unhealthy == 0, "{unhealthy} of {count} endpoints are unhealthy");
+    ensure!(unhealthy == 0, "{unhealthy} of {} unhealthy", counted_as(count, "endpoint is", "endpoints are"));
     require_healthy(verdict)
 }
 

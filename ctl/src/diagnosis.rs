@@ -17,6 +17,7 @@ use quorate_proto::quorate::v1::{
     ClusterFinding, DiagnoseRequest, Diagnosis, LimitUse, ListLocksRequest, ListLocksResponse, LockContender,
     LockQueue, MemberState, PeerContact,
 };
+use quorate_units::counted_as;
 use serde_json::{Value, json};
 
 use crate::changes::text::printable;
@@ -115,8 +116,11 @@ pub(crate) fn lines(diagnosis: &Diagnosis, by: u64) -> Vec<String> {
     };
     let heading = ["MEMBER", "ID", "ROLE", "VERSION", "BEHIND", "FLUSH", "DATA"].map(str::to_owned).to_vec();
     let answered = members.iter().filter(|member| member.error.is_empty()).count();
-    let mut lines =
-        vec![format!("The cluster is {}: {answered} of {} members report.", verdict(diagnosis), members.len())];
+    let mut lines = vec![format!(
+        "The cluster is {}: {answered} of {}.",
+        verdict(diagnosis),
+        counted_as(members.len(), "member reports", "members report")
+    )];
     lines.push(String::new());
     lines.extend(left_aligned(&[heading].into_iter().chain(members.iter().map(row)).collect::<Vec<_>>()));
     let now_ms = members.iter().find(|member| member.id == by && member.time_ms > 0).map(|member| member.time_ms);

@@ -8,8 +8,13 @@ const FRACTION_DIGITS_MAX: usize = 18;
 
 /// Formats a count with a noun that has a regular plural, such as "1 key" or "2 keys".
 pub fn counted(count: impl std::fmt::Display + Copy, noun: &str) -> String {
+    counted_as(count, noun, &format!("{noun}s"))
+}
+
+/// Formats a count with the words that must agree with it, such as "1 entry is" or "2 entries are".
+pub fn counted_as(count: impl std::fmt::Display + Copy, singular: &str, plural: &str) -> String {
     let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+    format!("{count} {}", if count == "1" { singular } else { plural })
 }
 
 /// Multiplies a decimal number by `unit`, and rounds down.

@@ -1,5 +1,7 @@
 //! Runs all checks on a history and summarizes them, for `quorate-audit` and `quoratectl check-history`.
 
+use quorate_units::{counted, counted_as};
+
 use crate::history::{Kv, syntax_problem};
 use crate::search::{self, Verdict};
 use crate::strict::{self, Violation};
@@ -30,17 +32,21 @@ pub fn check_history(reader: FileReader, path: &str, fenced_key: Option<&str>) -
     let fenced = match fenced_key {
         Some(key) => {
             let writes = fences::check(&history.changes, key).map_err(|late| CheckFailure::Broken(late.to_string()))?;
-            format!("{writes} writes to {key} by holders of its lock\n")
+            format!("{} to {key} by holders of its lock\n", counted(writes, "write"))
         }
         None => String::new(),
     };
     let second = interpret_search(&search::check(&history))?;
     let strict::Covered { writes, reads, settled_executed, settled_absent, refused } = covered;
     let calls = format!(
-        "{writes} writes, {reads} reads, {refused} refused calls; of the calls with an unknown outcome, \
-         {settled_executed} were executed and {settled_absent} changed nothing"
+        "{}, {}, {}; of the calls with an unknown outcome, \
+         {} executed and {settled_absent} changed nothing",
+        counted(writes, "write"),
+        counted(reads, "read"),
+        counted(refused, "refused call"),
+        counted_as(settled_executed, "was", "were")
     );
-    Ok(format!("{calls}\n{events} watch events\n{fenced}exhaustive search: {second}"))
+    Ok(format!("{calls}\n{}\n{fenced}exhaustive search: {second}", counted(events, "watch event")))
 }
 
 /// Classifies a failed check. An incomplete history is not evidence of a violation.
@@ -71,7 +77,9 @@ pub fn check_acks(reader: FileReader, acks_path: &str, stored_path: &str) -> Res
     };
     let stored = read(reader, stored_path)?.lines().enumerate().map(parse).collect::<Result<Vec<_>, _>>()?;
     match acks::check(&acked, &stored) {
-        Ok(keys) => Ok(format!("{} acknowledged writes to {keys} keys are all there", acked.len())),
+        Ok(keys) => {
+            Ok(format!("{} to {}: none is missing", counted(acked.len(), "acknowledged write"), counted(keys, "key")))
+        }
         Err(problems) => Err(CheckFailure::Broken(problems.iter().map(|p| format!("{p}\n")).collect())),
     }
 }

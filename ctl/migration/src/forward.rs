@@ -8,6 +8,7 @@ use quorate_process::note;
 use quorate_proto::quorate::v1::ReplicaPromoteRequest;
 use quorate_proto::quorate::v1::replica_promote_request::Proof;
 use quorate_proto::quorate::v1::replica_status::Role;
+use quorate_units::counted;
 use tokio::time::sleep;
 
 use crate::check::ensure_copy_fits;
@@ -102,9 +103,10 @@ async fn copy_and_compare(migration: &Migration, reseed: bool) -> store::Result<
     while !comparison.is_done() {
         follower.step().await?;
         follower.compare_page(&mut comparison).await?;
-        let line = || format!("at revision {}, compared {} keys so far", follower.revision(), comparison.compared);
+        let line =
+            || format!("at revision {}, compared {} so far", follower.revision(), counted(comparison.compared, "key"));
         notes.note(Duration::from_secs(2), line);
     }
-    note(&format!("compared all {} keys", comparison.compared));
+    note(&format!("compared all {}", counted(comparison.compared, "key")));
     Ok(follower)
 }

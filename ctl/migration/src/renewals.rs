@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
 use quorate_process::note;
+use quorate_units::counted_as;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -122,7 +123,12 @@ impl RenewalMonitor {
         let is_over = |observed: &Observed| observed.error.is_some() || observed.is_quiet(start, limit);
         let observed = self.observed.wait_for(is_over).await.expect("the monitor runs until it is dropped");
         let unchecked = observed.leases.values().filter(|lease| seconds(lease.ttl) / 2 > limit).count();
-        let reason = || format!("{unchecked} leases have a TTL that is too long to check within --drain-timeout");
+        let reason = || {
+            format!(
+                "{} a TTL that is too long to check within --drain-timeout",
+                counted_as(unchecked, "lease has", "leases have")
+            )
+        };
         observed.error.clone().or_else(|| (unchecked > 0).then(reason))
     }
 }

@@ -18,6 +18,7 @@ use quorate_proto::etcdserverpb::{CompactionRequest, RangeRequest};
 use quorate_proto::quorate::v1::ReplicaStatus;
 use quorate_proto::quorate::v1::replica_status::Role;
 use quorate_state::auth::AuthImage;
+use quorate_units::counted;
 
 use crate::compare::{Comparison, difference, diverged};
 use crate::feed::{ChangeFeed, Revision};
@@ -86,7 +87,7 @@ impl<'a> EtcdSync<'a> {
                 return Err(error.into());
             }
         }
-        note(&format!("compared all {} keys", comparison.compared));
+        note(&format!("compared all {}", counted(comparison.compared, "key")));
         Ok(())
     }
 
@@ -141,7 +142,11 @@ impl<'a> EtcdSync<'a> {
                 users::apply(etcd, command).await?;
             }
             let remaining = users::changes(&snapshot::users(etcd).await?, &wanted).len();
-            ensure!(remaining == 0, "etcd's users still differ from Quorate's after the copy, by {remaining} changes");
+            ensure!(
+                remaining == 0,
+                "etcd's users still differ from Quorate's after the copy, by {}",
+                counted(remaining, "change")
+            );
         }
         self.auth_version = Some(auth_version);
         Ok(())

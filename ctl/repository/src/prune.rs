@@ -11,6 +11,7 @@ mod unreadable_tests;
 use std::path::Path;
 
 use jiff::Timestamp;
+use quorate_units::counted;
 
 use crate::common_cut::complete_cut;
 use crate::error::FailureReason::{AmbiguousHistory, Corrupt, LastVerifiedBackup, StorageFull, StorageUnreachable};
@@ -154,7 +155,7 @@ impl Repository {
             return Err(full);
         }
         let removed = self.prune(&inventory, manifest.history, policy, false).await.backups.len();
-        let notice = format!("removed {removed} expired backups to free space in the full storage");
+        let notice = format!("removed {} to free space in the full storage", counted(removed, "expired backup"));
         warnings.push(notice.clone());
         self.upload(file, manifest, progress).await.map_err(|error| error.about(notice))
     }

@@ -9,6 +9,7 @@ use quorate_process::size;
 use quorate_proto::quorate::v1::sizes_request::{Grouping, Order};
 use quorate_proto::quorate::v1::usage_client::UsageClient;
 use quorate_proto::quorate::v1::{KeySizes, SizesEntry, SizesRequest, SizesResponse};
+use quorate_units::counted;
 use serde_json::{Value, json};
 
 use super::kubernetes::{resource_name, split_last};
@@ -216,7 +217,7 @@ impl DuArgs {
         }
         if response.resolution > 0 {
             let bound = if self.sort == DuColumn::Keys {
-                format!("{} keys", response.resolution)
+                counted(response.resolution, "key")
             } else {
                 size(response.resolution)
             };

@@ -12,6 +12,7 @@ use quorate_client::decode_text;
 use quorate_process::note;
 use quorate_repository::FailureReason::{ClusterUnavailable, InvalidConfiguration, LogGap};
 use quorate_repository::{BackupManifest, BackupName, Repository, RetentionPolicy, Scratch, StoredBackup, Verifier};
+use quorate_units::counted;
 
 use super::job::{BackupJobArgs, progress};
 use super::report::{CommandReport, ReportedBackup};
@@ -234,7 +235,7 @@ impl CutBackupArgs {
 }
 
 async fn read_clusters(clusters: &[CutCluster]) -> Result<Vec<Contents>> {
-    note(&format!("reading {} clusters", clusters.len()));
+    note(&format!("reading {}", counted(clusters.len(), "cluster")));
     let mut attempt = 1;
     loop {
         match save_cut(clusters).await {

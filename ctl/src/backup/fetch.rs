@@ -10,6 +10,7 @@ use quorate_repository::FailureReason::{InvalidConfiguration, NoBackup};
 use quorate_repository::{RepositoryError, RestorePoint, RestoreSelector, Scratch};
 use quorate_restore::{RestoreOptions, restore};
 use quorate_state::transaction::prepared_transactions;
+use quorate_units::{counted, counted_as};
 
 use super::job::{BackupJobArgs, progress};
 use super::report::CommandReport;
@@ -62,7 +63,8 @@ impl FetchBackupArgs {
         let published = fs::rename(partial, &path).and_then(|()| File::open(parent)?.sync_all());
         published.with_context(|| path.display().to_string())?;
         let (keys, revision) = report.keys.zip(report.revision).unwrap_or_default();
-        let text = format!("{}: {keys} keys at revision {revision}, from {}", self.file.display(), report.text);
+        let text =
+            format!("{}: {} at revision {revision}, from {}", self.file.display(), counted(keys, "key"), report.text);
         Ok(CommandReport { text, ..report })
     }
 }
@@ -85,7 +87,7 @@ impl RestoreBackupArgs {
         // A history ID contains the cluster ID, so `--history` implies `--from-cluster`.
         let from_cluster = self.options.from_cluster.or(self.selector.history.map(|history| history.cluster_id));
         let options = RestoreOptions { from_cluster, ..self.options };
-        let sent = |sent, all| note(&format!("{sent} of {all} keys are sent"));
+        let sent = |sent, all| note(&format!("{sent} of {} sent", counted_as(all, "key is", "keys are")));
         let restored = restore(create::connect(connection).await?, &backup, &label, options, sent).await?;
         let text = format!("{}: {restored}", report.text);
         report.warnings.retain(|warning| !restored.warnings.contains(warning));

@@ -5,6 +5,7 @@ use quorate_process::size;
 use quorate_repository::{
     BackupName, HistoryId, HistoryWindow, Repository, RepositoryOptions, RetentionPolicy, StoredBackup, Verifier,
 };
+use quorate_units::counted;
 
 use super::job::{BackupJobArgs, progress};
 use super::report::{CommandReport, ReportedBackup};
@@ -170,8 +171,11 @@ impl PruneBackupsArgs {
         }
         if let Some(first) = pruned.failures.first() {
             let (removed, failed) = (pruned.backups.len(), pruned.failures.len());
-            report.failure =
-                Some(first.reason.error(format!("removed {removed} backups, and {failed} removals failed")));
+            report.failure = Some(first.reason.error(format!(
+                "removed {}, and {} failed",
+                counted(removed, "backup"),
+                counted(failed, "removal")
+            )));
         } else if report.text.is_empty() {
             report.add_line("nothing to remove");
         }

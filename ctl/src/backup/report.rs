@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use quorate_repository::{
     BackupState, FailureReason, HistoryId, HistoryWindow, PruneOutcome, RepositoryError, RestorePoints, StoredBackup,
 };
+use quorate_units::counted;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -96,7 +97,7 @@ impl CommandReport {
     pub fn of_backup(backup: &StoredBackup) -> CommandReport {
         let reported = ReportedBackup::from(backup);
         let ReportedBackup { name, keys, revision, status, .. } = &reported;
-        let text = format!("{name}: {keys} keys at revision {revision}, {status}");
+        let text = format!("{name}: {} at revision {revision}, {status}", counted(keys, "key"));
         CommandReport {
             text,
             backup: Some(reported),
@@ -124,7 +125,7 @@ impl CommandReport {
         histories.iter().for_each(|history| self.add_line(&format!("{verb} history {history}")));
         backups.iter().for_each(|name| self.add_line(&format!("{verb} {name}")));
         if *leftovers > 0 {
-            self.add_line(&format!("{verb} {leftovers} abandoned uploads"));
+            self.add_line(&format!("{verb} {}", counted(leftovers, "abandoned upload")));
         }
         self.warnings.extend(failures.iter().map(ToString::to_string));
     }

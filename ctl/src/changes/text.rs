@@ -51,11 +51,6 @@ pub(crate) fn unix_us(time: Timestamp) -> u64 {
     time.as_microsecond().max(1).cast_unsigned()
 }
 
-/// For example `1 key` or `2 keys`.
-pub(crate) fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
 /// Formats a name as one word of a shell command.
 pub(crate) fn shell_word(name: &[u8]) -> String {
     let text = printable(name);

@@ -10,6 +10,7 @@ use clap::Args;
 use futures::future::join_all;
 use quorate_client::{ClientConfig, Pem};
 use quorate_trust::{TrustStore, parse_certificates, presented_chain};
+use quorate_units::counted;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use serde_json::{Value, json};
 
@@ -74,7 +75,7 @@ impl CertificateArgs {
         }
         let failed = checks.results.iter().filter(|(_, _, verdict)| !verdict.passes()).count();
         invocation.format.print_lines(lines, &json!({"passed": failed == 0, "checks": objects}))?;
-        ensure!(failed == 0, "{failed} of {} checks did not pass", checks.results.len());
+        ensure!(failed == 0, "{failed} of {} did not pass", counted(checks.results.len(), "check"));
         Ok(())
     }
 

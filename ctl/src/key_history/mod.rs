@@ -9,6 +9,7 @@ use quorate_process::note;
 use quorate_proto::quorate::v1::RevisionChanges;
 use quorate_proto::quorate::v1::revision_changes::Cause;
 use quorate_undo::{ChangeReader, FIRST_CHANGE, RemoteArchive, Scan, WriteDetail, WriteOrigin};
+use quorate_units::counted;
 use serde_json::{Value, json};
 
 use self::groups::{BULK_KEYS, HistoryRow, HistoryRows};
@@ -130,7 +131,7 @@ fn undo_hint(row: &HistoryRow) -> String {
         }
         _ => String::new(),
     };
-    let (keys, revisions) = (text::count(row.deleted, "key"), text::revisions(&row.revisions));
+    let (keys, revisions) = (counted(row.deleted, "key"), text::revisions(&row.revisions));
     format!(
         "\nThe largest deletion removed {keys}. To preview its undo, run undo with --revision {revisions}{filter}{user}"
     )

@@ -4,6 +4,7 @@ use quorate_follower::{FollowReason, FollowReasonExt};
 use quorate_proto::quorate::v1::ReplicaStatus;
 use quorate_proto::quorate::v1::replica_source::Kind;
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};
+use quorate_units::{counted, counted_as};
 use serde_json::{Value, json};
 
 use crate::output::hex;
@@ -51,9 +52,10 @@ pub(super) fn status_lines(status: &ReplicaStatus) -> Vec<String> {
         format!("{} cluster {:x} at {}", kind_name(source.kind()), source.cluster_id, status.source_name)
     };
     let behind = (status.source_revision - status.revision).max(0);
-    let lag = status
-        .lag_ms
-        .map_or_else(|| "unknown".to_owned(), |ms| format!("{:.1}s, {behind} known revisions", seconds(ms)));
+    let lag = status.lag_ms.map_or_else(
+        || "unknown".to_owned(),
+        |ms| format!("{:.1}s, {}", seconds(ms), counted(behind, "known revision")),
+    );
     let rows = [
         ("role", Some(role_name(status))),
         ("cluster ID", Some(hex(status.cluster_id))),
@@ -63,7 +65,7 @@ pub(super) fn status_lines(status: &ReplicaStatus) -> Vec<String> {
         (
             "copy",
             (is_replica && status.position.is_none())
-                .then(|| format!("incomplete, {} bytes received", status.staged_bytes)),
+                .then(|| format!("incomplete, {} received", counted(status.staged_bytes, "byte"))),
         ),
         ("lag", status.position.map(|_| lag)),
         ("delay", (status.delay_ms > 0).then(|| format!("{}s", seconds(status.delay_ms)))),
@@ -85,7 +87,10 @@ pub(super) fn possible_loss(status: &ReplicaStatus, now_us: u64) -> Vec<String> 
     });
     if status.source_revision > status.revision {
         let (last, count) = (status.source_revision, status.source_revision - status.revision);
-        lines.push(format!("the source had reached revision {last}, so at least {count} revisions are lost"));
+        lines.push(format!(
+            "the source had reached revision {last}, so at least {} lost",
+            counted_as(count, "revision is", "revisions are")
+        ));
     }
     if status.has_earlier_data {
         lines

@@ -1,6 +1,7 @@
 //! The preview and the result of an undo, as text and as JSON.
 
 use quorate_undo::{Contents, Decision, PlannedKey, UndoChoices, UndoForecast, UndoRun, WriteRate, write_queue};
+use quorate_units::counted;
 use serde_json::{Value, json};
 
 use super::users;
@@ -52,7 +53,7 @@ fn key_line(planned: &PlannedKey) -> String {
 fn section<'a>(heading: &str, keys: impl Iterator<Item = &'a PlannedKey>, lists_all: bool) -> Vec<String> {
     let keys: Vec<_> = keys.collect();
     let listed = if lists_all { keys.len() } else { keys.len().min(LISTED_KEYS) };
-    let heading = (!keys.is_empty()).then(|| format!("{heading}: {}", text::count(keys.len(), "key")));
+    let heading = (!keys.is_empty()).then(|| format!("{heading}: {}", counted(keys.len(), "key")));
     let rest = (listed < keys.len()).then(|| format!("  and {} more (--all lists them)", keys.len() - listed));
     heading.into_iter().chain(keys[..listed].iter().map(|planned| key_line(planned))).chain(rest).collect()
 }
@@ -83,7 +84,7 @@ fn kept_json(plan: &[PlannedKey]) -> Value {
 fn kept_summary(plan: &[PlannedKey]) -> String {
     match KEPT.iter().map(|(decision, ..)| with_decision(plan, *decision).count()).sum() {
         0 => String::new(),
-        count => format!(" Not undone: {} listed above.", text::count(count, "key")),
+        count => format!(" Not undone: {} listed above.", counted(count, "key")),
     }
 }
 
@@ -142,7 +143,7 @@ fn rate_lines(forecast: &UndoForecast) -> Vec<String> {
 pub(super) fn preview_text(run: &UndoRun, plan: &[PlannedKey], lists_all: bool) -> Vec<String> {
     let mut lines = Vec::from_iter(run.ledger.mistaken_revisions.as_ref().map(|revisions| {
         let (writes, keys) = (run.ledger.mistaken_writes, plan.iter().filter(|planned| planned.is_mistaken).count());
-        let (writes, keys) = (text::count(writes, "write"), text::count(keys, "key"));
+        let (writes, keys) = (counted(writes, "write"), counted(keys, "key"));
         format!("The mistake: {writes} in {} changed {keys}.", text::named_revisions(revisions))
     }));
     lines.extend(users::counts_text("Changes to undo, by user", &run.ledger.mistaken_changes));
@@ -150,7 +151,7 @@ pub(super) fn preview_text(run: &UndoRun, plan: &[PlannedKey], lists_all: bool) 
     if run.ledger.newer_values > 0 {
         lines.push(format!(
             "For {}, the value was updated after the last good revision and then deleted. The updated value will be restored unless you add --until.",
-            text::count(run.ledger.newer_values, "key")
+            counted(run.ledger.newer_values, "key")
         ));
     }
     for verb in ["create", "revert", "delete"] {
@@ -163,7 +164,7 @@ pub(super) fn preview_text(run: &UndoRun, plan: &[PlannedKey], lists_all: bool) 
     lines.extend(overwrite_lines(run, plan));
     match with_decision(plan, Decision::AlreadyUndone).count() {
         0 => {}
-        count => lines.push(format!("Already undone: {}", text::count(count, "key"))),
+        count => lines.push(format!("Already undone: {}", counted(count, "key"))),
     }
     let forecast = run.pace.forecast(write_queue(plan));
     lines.extend(rate_lines(&forecast));
@@ -226,13 +227,10 @@ pub(super) fn result(
                 _ if is_atomic => "The undo was atomic.".to_owned(),
                 count @ 2.. => format!("The undo was not atomic: it took {count} transactions."),
                 _ if remaining > 0 => "The undo is incomplete.".to_owned(),
-                _ => format!(
-                    "The undo was not atomic: other writes had already restored {}.",
-                    text::count(earlier, "key")
-                ),
+                _ => format!("The undo was not atomic: other writes had already restored {}.", counted(earlier, "key")),
             };
             let kept = kept_summary(plan);
-            format!("Wrote {} in {}. {how}{kept}", text::count(written.len(), "key"), text::named_revisions(revisions))
+            format!("Wrote {} in {}. {how}{kept}", counted(written.len(), "key"), text::named_revisions(revisions))
         }
     });
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_undo::{ChangeCounts, ChangesByOrigin, Decision, Mistake, PlannedKey, UndoRun, WriteOrigin};
+use quorate_units::counted;
 use serde_json::{Value, json};
 
 use crate::changes::text;
@@ -46,7 +47,7 @@ pub(super) fn overwrite_effect(keys: impl Iterator<Item = PlannedKey>) -> Option
         *by_origin.entry(planned.changed_by).or_default() += 1;
     }
     let effects = [(deleted, "deletes"), (replaced, "reverts")].into_iter().filter(|(count, _)| *count > 0);
-    let effects: Vec<_> = effects.map(|(count, verb)| format!("{verb} {}", text::count(count, "key"))).collect();
+    let effects: Vec<_> = effects.map(|(count, verb)| format!("{verb} {}", counted(count, "key"))).collect();
     let users = by_origin.iter().map(|(origin, count)| format!("{}: {count}", text::printable(origin.name())));
     let users = users.collect::<Vec<_>>().join(", ");
     (!effects.is_empty()).then(|| format!("{} (last changed by {users})", effects.join(" and ")))

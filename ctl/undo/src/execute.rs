@@ -10,6 +10,7 @@ use quorate_client::{Client, Keys, Outcome, Reason};
 use quorate_process::note;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
+use quorate_units::counted_as;
 
 use crate::access::CallerAccess;
 use crate::batch;
@@ -168,7 +169,7 @@ impl UndoRun {
             }
             if !queue.is_empty() && Instant::now() >= progress_due {
                 progress_due = Instant::now() + PROGRESS_INTERVAL;
-                note(&format!("{written} of {total} keys are written{status}"));
+                note(&format!("{written} of {} written{status}", counted_as(total, "key is", "keys are")));
             }
             if !queue.is_empty() && Instant::now() < resume_at {
                 tokio::time::sleep_until(resume_at.into()).await;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use quorate_units::counted;
 use ring::digest::{self, SHA256};
 
 use crate::extension::BackupOrigin;
@@ -69,7 +70,9 @@ impl fmt::Display for Contents {
         let Contents { keys, revision, checksum, versions, bytes, .. } = self;
         write!(
             f,
-            "{keys} keys at revision {revision}, checksum {checksum:016x} ({versions} versions, {} kB)",
+            "{} at revision {revision}, checksum {checksum:016x} ({}, {} kB)",
+            counted(keys, "key"),
+            counted(versions, "version"),
             bytes / 1_000
         )
     }

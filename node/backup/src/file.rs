@@ -11,6 +11,7 @@ use quorate_proto::mvccpb;
 use quorate_state::auth::AuthImage;
 use quorate_state::restore::SourceLabel;
 use quorate_state::{ImageSource, KeyValue, KeyValueFields, RestoreImage};
+use quorate_units::counted;
 use ring::digest;
 
 use crate::checksum::PendingChecksum;
@@ -425,7 +426,8 @@ pub fn users_warning<'a>(users: impl Iterator<Item = &'a Bytes>) -> Option<Strin
 pub fn lease_warning(leases: usize) -> Option<String> {
     (leases > 0).then(|| {
         format!(
-            "{leases} restored leases cannot be renewed or used for request IDs: they expire with their keys after their TTL, and clients must open new sessions"
+            "{} cannot be renewed or used for request IDs: such leases expire with their keys after their TTL, and clients must open new sessions",
+            counted(leases, "restored lease")
         )
     })
 }

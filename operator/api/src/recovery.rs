@@ -2,6 +2,7 @@
 #![allow(clippy::duplicated_attributes, reason = "several printer columns have the same type")]
 
 use kube_derive::{CustomResource, KubeSchema};
+use quorate_units::counted;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -143,7 +144,7 @@ impl std::fmt::Display for RestoredData {
             self.backup_name.as_ref().map(|name| format!("backup {name}")),
             self.revision.map(|revision| format!("revision {revision}")),
             self.time.as_ref().map(|time| format!("as of {time}")),
-            self.keys.map(|keys| format!("{keys} keys")),
+            self.keys.map(|keys| counted(keys, "key")),
         ];
         let facts: Vec<String> = facts.into_iter().flatten().collect();
         if facts.is_empty() { f.write_str(&self.source) } else { write!(f, "{} ({})", self.source, facts.join(", ")) }

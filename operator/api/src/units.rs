@@ -1,7 +1,7 @@
 //! Sizes and durations as users write them.
 
 use k8s_openapi::jiff::Timestamp;
-pub use quorate_units::counted;
+pub use quorate_units::{counted, counted_as};
 
 /// The grammar of [`duration_ms`], as an unanchored regular expression that needs no escaping in CEL.
 pub(crate) const DURATION: &str = "[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)";

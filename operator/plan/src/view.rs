@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use quorate_api::ConditionReason;
+use quorate_api::units::counted;
 use quorate_member::DNS_FAILURE;
 
 use crate::model::member::{
@@ -212,7 +213,7 @@ impl<'a> ClusterView<'a> {
                 };
                 // A clean exit does not explain why the member is down.
                 match pod.last_exit.as_deref().filter(|exit| *exit != "Completed" && !reason.contains(exit)) {
-                    Some(exit) => format!("{reason}, last exit {exit}, {} restarts", pod.restarts),
+                    Some(exit) => format!("{reason}, last exit {exit}, {}", counted(pod.restarts, "restart")),
                     None => reason,
                 }
             }

@@ -7,6 +7,7 @@ use quorate_backup::BackupFile;
 use quorate_backup::directory::file_name;
 use quorate_process::{note, print};
 use quorate_restore::RestoreOptions;
+use quorate_units::counted_as;
 use time::OffsetDateTime;
 
 use crate::connect::Connection;
@@ -38,7 +39,7 @@ pub async fn restore(
 ) -> Result<()> {
     let backup = BackupFile::open(file, skip_hash_check).with_context(|| file.display().to_string())?;
     let channel = reach(connection, cluster, None).await?;
-    let show_progress = |written, all| note(&format!("{written} of {all} keys are sent"));
+    let show_progress = |written, all| note(&format!("{written} of {} sent", counted_as(all, "key is", "keys are")));
     let label = backup.label(file.display().to_string());
     let restored = quorate_restore::restore(channel, &backup, &label, options, show_progress).await?;
     warn(&restored.warnings);

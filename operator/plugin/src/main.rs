@@ -21,6 +21,7 @@ use quorate_kubectl::user_request::UserRequest;
 use quorate_kubectl::{backup, bundle, ctl, etcdctl, observe, recover, screen, transactions, wait};
 use quorate_plan::{Intent, plan};
 use quorate_process::{note, print};
+use quorate_units::counted;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -124,7 +125,10 @@ async fn command(cli: Cli) -> Result<ExitCode> {
                 note(&format!("not in it: {}", printable(what)));
             }
             let path = path.display();
-            Ok(print(&format!("{path}: wrote a bundle of {files} files. Review the bundle before you share it\n"))?)
+            Ok(print(&format!(
+                "{path}: wrote a bundle of {}. Review the bundle before you share it\n",
+                counted(files, "file")
+            ))?)
         }
     };
     done.map(|()| ExitCode::SUCCESS)

@@ -12,6 +12,7 @@ use quorate_api::{
 };
 use quorate_ctl::left_aligned;
 use quorate_plan::NEARLY_FULL_PERCENT;
+use quorate_units::counted;
 
 use crate::colors::{Colors, Tone};
 use crate::details::{DetailsByMember, Figures, MemberDetails};
@@ -245,7 +246,8 @@ fn margin(status: &ConsistentClusterStatus, colors: Colors) -> String {
             false => colors.tone(Tone::Bad, "unknown: no member answers"),
         };
     };
-    let summary = format!("{} of {} voters caught up, {} needed", quorum.caught_up, status.replicas, quorum.required);
+    let summary =
+        format!("{} of {} caught up, {} needed", quorum.caught_up, counted(status.replicas, "voter"), quorum.required);
     let missing = quorum.required - quorum.caught_up;
     match quorum.tolerates {
         _ if missing > 0 => format!("{}: {summary}", colors.tone(Tone::Bad, &format!("short of {missing}"))),

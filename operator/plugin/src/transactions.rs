@@ -15,6 +15,7 @@ use quorate_ctl::{ForcedDecision, Quoratectl, TxCommand};
 use quorate_process::{note, print, printable_line};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
+use quorate_units::counted;
 use serde_json::{Value, json};
 
 use crate::args::{ConnectArgs, TransactionsCommand};
@@ -188,7 +189,7 @@ fn keys(keys: &[impl AsRef<[u8]>]) -> String {
     let named: Vec<_> = keys.iter().take(KEYS_SHOWN).map(printable_line).collect();
     match keys.len().saturating_sub(KEYS_SHOWN) {
         0 => named.join(", "),
-        more => format!("{} and {more} more keys", named.join(", ")),
+        more => format!("{} and {}", named.join(", "), counted(more, "more key")),
     }
 }
 

@@ -6,6 +6,7 @@
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use quorate_api::{ConditionStatus, ConsistentCluster, ConsistentClusterStatus, Requests, Transfer, names};
+use quorate_units::counted_as;
 
 /// An operation that the user requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -203,9 +204,10 @@ fn fence(
     let counted = entry.is_some_and(|m| m.ready);
     if counted && quorum.tolerates < 1 {
         return Err(format!(
-            "without {member} there would be no quorum: {} voters are caught up and {} are needed. \
+            "without {member} there would be no quorum: {} caught up and {} needed. \
              Bring the others back, or raise spec.replicas",
-            quorum.caught_up, quorum.required
+            counted_as(quorum.caught_up, "voter is", "voters are"),
+            counted_as(quorum.required, "is", "are")
         ));
     }
     requests.fenced.insert(member.to_owned());

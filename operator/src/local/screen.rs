@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use quorate_api::units::counted;
 use quorate_api::{ConditionStatus, ConsistentClusterStatus, EventReason};
 use quorate_plan::events::{EventDraft, EventSeverity};
 use quorate_plan::{Blocked, Decision, MemberReport};
@@ -138,8 +139,7 @@ impl Screen {
     fn ready_line(&self, pass: &PassResult, endpoints: &[MemberEndpoint]) -> Option<String> {
         is_ready(&pass.status).then(|| {
             let voters: Vec<&str> = endpoints.iter().filter(|e| e.is_voter).map(|e| e.client.as_str()).collect();
-            let members = if pass.status.replicas == 1 { "member" } else { "members" };
-            let ready = format!("Ready: {} {members}", pass.status.replicas);
+            let ready = format!("Ready: {}", counted(pass.status.replicas, "member"));
             let etcdctl = self.etcdctl.as_deref();
             if self.is_terminal {
                 // Use separate lines, because a line that is wider than the terminal is truncated and could not be
@@ -249,7 +249,8 @@ fn headline(status: &ConsistentClusterStatus) -> String {
 fn table(pass: &PassResult, endpoints: &[MemberEndpoint], recent_events: &[String], ready: &str) -> String {
     let status = &pass.status;
     let tolerates = status.quorum.as_ref().map_or(0, |q| q.tolerates);
-    let mut text = format!("{} voters, {tolerates} may fail now   {}\n\n", status.replicas, headline(status));
+    let mut text =
+        format!("{}, {tolerates} may fail now   {}\n\n", counted(status.replicas, "voter"), headline(status));
     text += &format!(
         "  {:<24} {:<12} {:>6} {:>10} {:>10} {:>7}  {:<16} {}\n",
         "MEMBER", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "ENDPOINT", "HEALTH"

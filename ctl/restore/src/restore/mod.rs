@@ -31,6 +31,7 @@ use quorate_proto::quorate::v1::{
 };
 use quorate_state::auth::AuthImage;
 use quorate_state::restore::SourceLabel;
+use quorate_units::{counted, counted_as};
 use tokio::time::{Duration, Instant};
 use tonic::{Code, Response};
 
@@ -64,9 +65,9 @@ pub struct Restored {
 impl fmt::Display for Restored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_dry_run {
-            write!(f, "{} keys would be restored; nothing was changed", self.keys)?;
+            write!(f, "{} would be restored; nothing was changed", counted(self.keys, "key"))?;
         } else {
-            write!(f, "{} keys are restored, at revision {}", self.keys, self.revision)?;
+            write!(f, "{} restored, at revision {}", counted_as(self.keys, "key is", "keys are"), self.revision)?;
         }
         self.changes.iter().try_for_each(|change| write!(f, "\n  {change}"))
     }
@@ -192,8 +193,13 @@ fn leave_users_behind(image: &AuthImage) -> Result<Option<String>> {
          version 0.3, so nothing was restored: upgrade the target, or, if it is etcd, restore the file with etcd's own tools"
     );
     let (users, roles) = (image.users.len(), image.roles.len());
-    Ok((!image.is_empty())
-        .then(|| format!("{users} users and {roles} roles were not restored: that needs cluster version 0.3")))
+    Ok((!image.is_empty()).then(|| {
+        format!(
+            "{} and {} were not restored: that needs cluster version 0.3",
+            counted(users, "user"),
+            counted(roles, "role")
+        )
+    }))
 }
 
 async fn count_keys(channel: &Connection) -> Result<RangeResponse> {
@@ -206,7 +212,8 @@ async fn refuse_keys(channel: &Connection) -> Result<()> {
     let count = count_keys(channel).await?.count;
     ensure!(
         count == 0,
-        "the cluster has {count} keys already: restore into a new cluster, or use --overwrite to replace the keys that are in the backup"
+        "the cluster has {} already: restore into a new cluster, or use --overwrite to replace the keys that are in the backup",
+        counted(count, "key")
     );
     Ok(())
 }

@@ -14,6 +14,7 @@ use quorate_state::auth::AuthImage;
 use quorate_state::restore::{
     UNCONFIRMED_PARTICIPANT, is_portable_setting, is_trust_setting, unconfirm_participants, unconfirmed_warning,
 };
+use quorate_units::counted;
 
 use super::RestoreOptions;
 use super::target::FIRST_REVISION;
@@ -197,11 +198,11 @@ impl RestoreReview {
             ));
         }
         if target.leases > 0 {
-            let keys = if target.leased_keys > 0 { format!("{} keys", target.leased_keys) } else { "keys".to_owned() };
+            let keys = if target.leased_keys > 0 { counted(target.leased_keys, "key") } else { "keys".to_owned() };
             self.warnings.push(format!(
-                "the cluster's own {} leases cannot be renewed after the restore: every session, lock and election ends, and the \
+                "the cluster's own {} cannot be renewed after the restore: every session, lock and election ends, and the \
                  leases expire with their {keys} within their TTL; `quoratectl undo` writes keys back without ending them",
-                target.leases
+                counted(target.leases, "lease")
             ));
         }
         if target.write_protected {

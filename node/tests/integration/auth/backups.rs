@@ -78,7 +78,7 @@ async fn an_overwriting_restore_keeps_users_and_settings_and_reports_its_effects
     for (flags, value) in [(&["--dry-run"][..], "bad"), (&[][..], "good")] {
         let output = backup_tool(url, &[&["restore", "--overwrite", &file][..], flags].concat());
         for effect in
-            ["1 created, 1 replaced, 1 already equal, 1 kept", "their 1 keys", "user app", "synchronous", "CORRUPT"]
+            ["1 created, 1 replaced, 1 already equal, 1 kept", "their 1 key ", "user app", "synchronous", "CORRUPT"]
         {
             assert!(output.contains(effect), "{effect}: {output}");
         }

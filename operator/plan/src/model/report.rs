@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use quorate_api::units::{counted, counted_as};
 use quorate_api::{ConditionReason, RecoveryStatus, names};
 
 use super::intent::HeldEdit;
@@ -251,11 +252,16 @@ impl Waiting {
 }
 
 impl fmt::Display for Waiting {
+    #[allow(clippy::too_many_lines, reason = "one message for each variant")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Waiting::ObservationIncomplete { what } => write!(f, "cannot read {what}"),
             Waiting::NoLeader { answering, voters } => {
-                write!(f, "the cluster has no leader with a majority; {answering} of {voters} voters answer")
+                write!(
+                    f,
+                    "the cluster has no leader with a majority; {answering} of {}",
+                    counted_as(voters, "voter answers", "voters answer")
+                )
             }
             Waiting::ChangeInFlight => write!(f, "a membership change is not committed yet"),
             Waiting::MemberStarting { member, reason } => write!(f, "{member} does not answer yet: {reason}"),
@@ -267,15 +273,19 @@ impl fmt::Display for Waiting {
             ),
             Waiting::LearnerBehind { member, entries_behind, entries_max } => write!(
                 f,
-                "learner {member} lacks {entries_behind} log entries; it becomes a voter at {entries_max} or fewer"
+                "learner {member} lacks {}; it becomes a voter at {entries_max} or fewer",
+                counted_as(entries_behind, "log entry", "log entries")
             ),
             Waiting::NoMargin { member, caught_up, needed } => write!(
                 f,
-                "{member} cannot be taken down yet: {caught_up} voters are caught up, and {needed} are needed"
+                "{member} cannot be taken down yet: {} caught up, and {} needed",
+                counted_as(caught_up, "voter is", "voters are"),
+                counted_as(needed, "is", "are")
             ),
             Waiting::QuorumAtRisk { member, caught_up_after, quorum_after } => write!(
                 f,
-                "the membership of {member} cannot change yet: {caught_up_after} caught-up voters would remain, and a quorum needs {quorum_after}"
+                "the membership of {member} cannot change yet: {} would remain, and a quorum needs {quorum_after}",
+                counted(caught_up_after, "caught-up voter")
             ),
             Waiting::DomainMajority { member, domain, inside, inside_max } => write!(
                 f,
@@ -313,10 +323,14 @@ impl fmt::Display for Waiting {
             Waiting::TransactionsOpen { in_doubt, open, left_ms } => {
                 write!(
                     f,
-                    "{} transactions with other clusters are unfinished ({in_doubt} in doubt here, {open} coordinated here). They end by \
+                    "{} unfinished ({in_doubt} in doubt here, {open} coordinated here). Transactions end by \
                      themselves while all participants answer; `kubectl quorate tx list` shows them, and `kubectl quorate tx resolve` ends one. \
                      After {} s more, the members are stopped anyway",
-                    in_doubt + open,
+                    counted_as(
+                        in_doubt + open,
+                        "transaction with other clusters is",
+                        "transactions with other clusters are"
+                    ),
                     left_ms / 1_000
                 )
             }
@@ -433,15 +447,18 @@ impl fmt::Display for Blocked {
             }
             Blocked::BootstrapRefused { volumes } => write!(
                 f,
-                "{volumes} volume(s) of this cluster exist, but no member does, and creating a new cluster would hide their data. \
+                "{}, but no member does, and creating a new cluster would hide that data. \
                  To bring the members back, set the annotation {} of the peer Service to status.clusterID. Alternatively, \
                  run `kubectl quorate recover`. To start empty, delete the volumes",
+                counted_as(volumes, "volume of this cluster exists", "volumes of this cluster exist"),
                 names::ANNOTATION_BOOTSTRAPPED
             ),
             Blocked::QuorumLost { with_disk, quorum } => write!(
                 f,
-                "the quorum is permanently lost: {with_disk} voters still have their volume, and {quorum} are needed. Bring a lost volume \
-                 back, or run `kubectl quorate recover` to rebuild the cluster from a surviving volume or a backup"
+                "the quorum is permanently lost: {} volume, and {} needed. Bring a lost volume \
+                 back, or run `kubectl quorate recover` to rebuild the cluster from a surviving volume or a backup",
+                counted_as(with_disk, "voter still has its", "voters still have their"),
+                counted_as(quorum, "is", "are")
             ),
             Blocked::NodeUnsuitable { member, why } => write!(f, "{member} keeps its old pod: {why}"),
             Blocked::AmbiguousMember { name } => {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_api::names::{RESERVED_LABELS, RESERVED_PREFIX};
 use quorate_api::pods::{EnvVar, EnvVarSource};
+use quorate_api::units::{counted, counted_as};
 use quorate_api::{PodTemplate, TaintEffect, Toleration, TolerationOperator};
 
 /// Maximum number of entries in `nodeSelector` and in `tolerations`.
@@ -27,8 +28,8 @@ pub(crate) fn check_pods(pods: &PodTemplate, problems: &mut Vec<String>) {
     } = pods;
     if node_selector.len() > PLACEMENTS_MAX || tolerations.len() > PLACEMENTS_MAX {
         problems.push(format!(
-            "spec.podTemplate has {} entries in nodeSelector and {} in tolerations; use at most {PLACEMENTS_MAX} of each",
-            node_selector.len(),
+            "spec.podTemplate has {} in nodeSelector and {} in tolerations; use at most {PLACEMENTS_MAX} of each",
+            counted_as(node_selector.len(), "entry", "entries"),
             tolerations.len()
         ));
     }
@@ -144,8 +145,9 @@ fn check_env(env: &[EnvVar], problems: &mut Vec<String>) {
             });
         if value_from.is_some() && (value.is_some() || sources != 1) {
             problems.push(format!(
-                "spec.podTemplate.env has {name} with {} and {sources} sources in valueFrom; give it a value, or one source",
-                if value.is_some() { "a value" } else { "no value" }
+                "spec.podTemplate.env has {name} with {} and {} in valueFrom; give it a value, or one source",
+                if value.is_some() { "a value" } else { "no value" },
+                counted(sources, "source")
             ));
         }
     }

@@ -10,6 +10,7 @@ mod holds;
 mod preview;
 
 use quorate_api::names;
+use quorate_api::units::counted_as;
 
 use crate::concerns::bootstrap::{bootstrap, seal_and_activate};
 use crate::concerns::budget::budget;
@@ -101,7 +102,8 @@ fn note_transactions(pass: &mut Pass<'_>) {
     let count = report.map_or(0, |report| report.in_doubt + report.open);
     if count > 0 && pass.report.operation == Some(Operation::ScaleIn) {
         pass.report.notes.push(format!(
-            "{count} transactions with other clusters are unfinished, and fewer members will store them; `kubectl quorate tx list` shows them"
+            "{} unfinished, and fewer members will store such transactions; `kubectl quorate tx list` shows them",
+            counted_as(count, "transaction with other clusters is", "transactions with other clusters are")
         ));
     }
 }

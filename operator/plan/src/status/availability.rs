@@ -1,5 +1,6 @@
 //! The conditions that report whether the cluster has a leader and serves linearizable reads.
 
+use quorate_api::units::counted_as;
 use quorate_api::{ConditionReason as Reason, ConditionStatus};
 
 use super::{ConditionText, StatusFacts, no, unknown, yes};
@@ -62,13 +63,20 @@ pub(super) fn not_led(facts: &StatusFacts<'_>) -> Option<ConditionText> {
         _ if answering == 0 => unknown(Reason::Unreachable, no_answer(facts)),
         Some(w) if w.own_term_committed && !w.own_term_applied => no(
             Reason::ReplayingLog,
-            format!("the new leader has applied {} of {} log entries", w.applied_index, w.own_term_index),
+            format!(
+                "the new leader has applied {} of {}",
+                w.applied_index,
+                counted_as(w.own_term_index, "log entry", "log entries")
+            ),
         ),
         Some(w) if w.own_term_committed => no(
             Reason::ElectionInProgress,
             format!("the leader has not reached a majority for {} ms", w.quorum_confirmed_age_ms),
         ),
         _ if answering == 1 => no(Reason::ElectionInProgress, "one member answers, and it is not the leader"),
-        Some(_) | None => no(Reason::ElectionInProgress, format!("{answering} members answer, and none is the leader")),
+        Some(_) | None => no(
+            Reason::ElectionInProgress,
+            format!("{}, and none is the leader", counted_as(answering, "member answers", "members answer")),
+        ),
     })
 }

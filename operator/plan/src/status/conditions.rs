@@ -1,5 +1,6 @@
 //! Assembles the conditions, and derives `Ready` and `Degraded` from the others.
 
+use quorate_api::units::{counted, counted_as};
 use quorate_api::{Condition, ConditionReason as Reason, ConditionStatus, ConditionType, FailureDomainKey, units};
 use quorate_member::health::IN_DOUBT_MS_MAX;
 
@@ -137,7 +138,10 @@ fn ready_when_steady(facts: &StatusFacts<'_>, (writable, _, why): &ConditionText
         ConditionStatus::False => no(Reason::WritesRefused, why.clone()),
         ConditionStatus::Unknown if has_alarms => unknown(Reason::AlarmsUnknown, why.clone()),
         ConditionStatus::True | ConditionStatus::Unknown => {
-            let voters = format!("{} voters, all caught up", facts.config_report.map_or(0, |w| voters(w).count()));
+            let voters = format!(
+                "{} caught up",
+                counted_as(facts.config_report.map_or(0, |w| voters(w).count()), "voter,", "voters, all")
+            );
             let notes = facts.input.plan.report.notes.iter().cloned();
             yes(Reason::Reconciled, std::iter::once(voters).chain(notes).collect::<Vec<_>>().join("; "))
         }
@@ -174,7 +178,8 @@ fn failover_ready(facts: &StatusFacts<'_>) -> ConditionText {
     let caught_up = others().filter(|v| leader.is_caught_up(v.id)).count();
     let required = quorum(voters.len());
     let summary = format!(
-        "besides the leader, {reachable} voters are reachable and {caught_up} caught up; {required} are needed"
+        "besides the leader, {} reachable and {caught_up} caught up; {required} are needed",
+        counted_as(reachable, "voter is", "voters are")
     );
     match (voters.len(), reachable >= required, caught_up > 0) {
         (1, _, _) => no(
@@ -205,9 +210,9 @@ fn membership_stable(facts: &StatusFacts<'_>) -> ConditionText {
             ),
         )
     } else if learners > 0 {
-        no(Reason::LearnerCatchingUp, format!("{learners} learner(s) are catching up"))
+        no(Reason::LearnerCatchingUp, format!("{} catching up", counted_as(learners, "learner is", "learners are")))
     } else if leader.is_changing() || leaving > 0 {
-        no(Reason::RemovalPending, format!("{leaving} member(s) are being removed"))
+        no(Reason::RemovalPending, format!("{} being removed", counted_as(leaving, "member is", "members are")))
     } else {
         yes(Reason::Stable, format!("the last membership change is the log entry {}", leader.config_at().index))
     }
@@ -231,7 +236,7 @@ fn topology_satisfied(facts: &StatusFacts<'_>) -> ConditionText {
                 FailureDomainKey::Zone => Reason::ZoneMajority,
                 FailureDomainKey::Hostname => Reason::NodeMajority,
             };
-            return no(reason, format!("{domain} holds {inside} of {} voters", places.len()));
+            return no(reason, format!("{domain} holds {inside} of {}", counted(places.len(), "voter")));
         }
     }
     let domain_kind = |key: &FailureDomainKey| match key {
@@ -288,8 +293,9 @@ fn transactions_in_doubt(facts: &StatusFacts<'_>) -> ConditionText {
         Some(since) => yes(
             Reason::OutcomeUnknown,
             format!(
-                "{in_doubt} transactions wait for another cluster to send their outcome, the oldest since {} ({} s); their keys are \
+                "{} for another cluster to send the outcome, the oldest since {} ({} s); the keys are \
                  locked. Bring that cluster back; `kubectl quorate tx list` shows them",
+                counted_as(in_doubt, "transaction waits", "transactions wait"),
                 units::rfc3339(since),
                 facts.input.now_ms.saturating_sub(since) / 1_000
             ),

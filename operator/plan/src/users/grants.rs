@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_api::units::counted;
 use quorate_api::user::{ConsistentUser, DeclaredAccess, DeclaredPermission, NamespaceGrant};
 
 use super::catalog::{CatalogChange, UserCatalog, user_of};
@@ -116,13 +117,15 @@ impl ClusterUsers {
         if name.len() > NAME_BYTES_MAX {
             let most = NAME_BYTES_MAX.saturating_sub(qualified(&grant.namespace, "").len());
             return Err(UserProblem::InvalidSpec(format!(
-                "metadata.name can have at most {most} characters in this namespace; choose a shorter name"
+                "metadata.name can have at most {} in this namespace; choose a shorter name",
+                counted(most, "character")
             )));
         }
         let most = grant.max_users.and_then(|count| usize::try_from(count).ok()).unwrap_or(USERS_DEFAULT);
         if self.declared.iter().filter(|other| namespace_of(other) == Some(&grant.namespace)).count() >= most {
             return Err(UserProblem::NotGranted(format!(
-                "the grant of this namespace allows {most} users; delete an older ConsistentUser, or ask for a higher maxUsers"
+                "the grant of this namespace allows {}; delete an older ConsistentUser, or ask for a higher maxUsers",
+                counted(most, "user")
             )));
         }
         self.declared.insert(name.to_owned());

@@ -9,6 +9,7 @@ use quorate_api::{ConsistentRecovery, RecoveryPhase, RecoveryStatus, printable_c
 use quorate_process::{note, print};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_units::counted;
 use serde_json::json;
 
 use super::{RecoverArgs, edit};
@@ -100,7 +101,9 @@ async fn current_contents(connection: &Connection, cluster: &str) -> String {
         anyhow::Ok(client.range(all).await.map_err(|status| anyhow::anyhow!("{}", status.message()))?.into_inner())
     };
     match tokio::time::timeout(CONTENTS_TIMEOUT, Box::pin(read)).await {
-        Ok(Ok(found)) => format!("{} keys at revision {}", found.count, found.header.unwrap_or_default().revision),
+        Ok(Ok(found)) => {
+            format!("{} at revision {}", counted(found.count, "key"), found.header.unwrap_or_default().revision)
+        }
         Ok(Err(error)) => format!("unknown: {error:#}"),
         Err(_) => format!("unknown: no answer within {} s", CONTENTS_TIMEOUT.as_secs()),
     }

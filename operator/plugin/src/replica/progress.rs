@@ -4,6 +4,7 @@
 use kube::ResourceExt;
 use quorate_api::replica::{ClusterReplicaStatus, ObservedRole, ReplicaRole};
 use quorate_api::{ConditionType, ConsistentCluster, ConsistentClusterStatus};
+use quorate_units::counted_as;
 
 /// Returns the cluster's status, or an error if it does not reflect the current spec yet.
 fn current(cluster: &ConsistentCluster) -> Result<&ConsistentClusterStatus, String> {
@@ -67,7 +68,9 @@ pub(super) fn possible_loss(cluster: &ConsistentCluster) -> Result<String, Strin
         ));
     }
     let known = source_revision.map(|seen| seen - revision).filter(|count| *count > 0);
-    let known = known.map_or_else(String::new, |count| format!(" At least {count} revisions are known to be missing."));
+    let known = known.map_or_else(String::new, |count| {
+        format!(" At least {} known to be missing.", counted_as(count, "revision is", "revisions are"))
+    });
     let after = complete_time.as_ref().map_or_else(|| "that revision".to_owned(), Clone::clone);
     Ok(format!(
         "{name} is at revision {revision}. Writes that the primary acknowledged after {after} may be lost.{known}"

@@ -101,7 +101,7 @@ status:
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: NoMargin
-    message: besides the leader, 1 voters are reachable and 1 caught up; 2 are needed
+    message: besides the leader, 1 voter is reachable and 1 caught up; 2 are needed
   - type: MembershipStable
     status: 'True'
     observedGeneration: 7

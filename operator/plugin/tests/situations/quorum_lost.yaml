@@ -51,31 +51,31 @@ status:
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: QuorumLost
-    message: 'the quorum is lost for good: 1 voters still have their volume, and 2 are needed. Bring a lost volume back; the data of a lost majority cannot be rebuilt'
+    message: 'the quorum is lost for good: 1 voter still has its volume, and 2 are needed. Bring a lost volume back; the data of a lost majority cannot be rebuilt'
   - type: Available
     status: 'False'
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: QuorumLost
-    message: 'the quorum is lost for good: 1 voters still have their volume, and 2 are needed. Bring a lost volume back; the data of a lost majority cannot be rebuilt'
+    message: 'the quorum is lost for good: 1 voter still has its volume, and 2 are needed. Bring a lost volume back; the data of a lost majority cannot be rebuilt'
   - type: Progressing
     status: 'False'
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: QuorumLost
-    message: 'the quorum is lost for good: 1 voters still have their volume, and 2 are needed. Bring a lost volume back; the data of a lost majority cannot be rebuilt'
+    message: 'the quorum is lost for good: 1 voter still has its volume, and 2 are needed. Bring a lost volume back; the data of a lost majority cannot be rebuilt'
   - type: Degraded
     status: 'True'
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: MemberUnhealthy
-    message: 'the quorum is lost for good: 1 voters still have their volume, and 2 are needed. Bring a lost volume back; the data of a lost majority cannot be rebuilt'
+    message: 'the quorum is lost for good: 1 voter still has its volume, and 2 are needed. Bring a lost volume back; the data of a lost majority cannot be rebuilt'
   - type: LeaderServing
     status: 'False'
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: ElectionInProgress
-    message: 1 members answer, and none is the leader
+    message: 1 member answers, and none is the leader
   - type: FailoverReady
     status: Unknown
     observedGeneration: 7
@@ -93,4 +93,4 @@ status:
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: QuorumLost
-    message: 'the quorum is lost for good: 1 voters still have their volume, and 2 are needed. Bring a lost volume back; the data of a lost majority cannot be rebuilt'
+    message: 'the quorum is lost for good: 1 voter still has its volume, and 2 are needed. Bring a lost volume back; the data of a lost majority cannot be rebuilt'

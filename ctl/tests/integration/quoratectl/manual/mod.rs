@@ -68,7 +68,7 @@ fn the_commands_for_backup_and_restore_work() {
     run(&target, "recovery.md", "backup fetch orders.db");
     for part in ["backup restore orders.db", "--overwrite --dry-run"] {
         // Whether a restore reports its progress depends on its speed.
-        example(&target, "operate/recovery.md", part).with("\n", " 2>&1 | grep -v 'keys are sent'").check();
+        example(&target, "operate/recovery.md", part).with("\n", " 2>&1 | grep -v ' sent$'").check();
     }
     check(&target, &[("quoratectl get k", 0, "k\nv\n")]);
 }

@@ -5,6 +5,7 @@ use quorate_member::health::IN_DOUBT_MS_MAX;
 use quorate_proto::admin::v1::StatusResponse;
 use quorate_proto::quorate::v1::ClusterFinding;
 use quorate_proto::quorate::v1::cluster_finding::Severity::{Critical, Notice, Warning};
+use quorate_units::counted_as;
 
 use super::reachability::{joining, member_down};
 use super::{DiskFacts, LimitKind, REPLACE, SpaceFacts, certificates, finding, limits, replica, waiting};
@@ -177,7 +178,10 @@ impl OwnFacts {
     fn in_doubt(&self) -> Option<ClusterFinding> {
         let counts = self.status.transactions.as_ref().filter(|counts| counts.in_doubt > 0)?;
         let for_ms = Some(self.now_ms.saturating_sub(counts.in_doubt_since_ms)).filter(|ms| *ms >= IN_DOUBT_MS_MAX)?;
-        let message = format!("{} transaction(s) in doubt lock their keys", counts.in_doubt);
+        let message = format!(
+            "{} keys",
+            counted_as(counts.in_doubt, "transaction in doubt locks its", "transactions in doubt lock their")
+        );
         let remedy = "find the coordinator with `quoratectl tx list`, and make it reachable";
         Some(self.lasting(for_ms, finding(Warning, Reason::TransactionsInDoubt, "", message, remedy)))
     }

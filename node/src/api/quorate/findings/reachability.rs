@@ -8,6 +8,7 @@ use quorate_proto::quorate::v1::peer_contact::Failure;
 use quorate_proto::quorate::v1::{ClusterFinding, FailedLink, MemberState, PeerContact};
 use quorate_raft::quorum::majority;
 use quorate_raft::types::MemberId;
+use quorate_units::counted;
 
 use super::{FindingRemedy, REPLACE, SurveyFacts, disk, finding, waiting};
 use crate::features::load::OLDER_RELEASE;
@@ -263,9 +264,9 @@ impl<'a> SurveyFacts<'a> {
             return None;
         }
         let message = format!(
-            "{} of {} members can be reached from here, and none of them can serve requests",
+            "{} of {} can be reached from here, and none of them can serve requests",
             self.answered().count(),
-            self.members.len()
+            counted(self.members.len(), "member")
         );
         let is_pending = |one: &PeerContact| one.failure() <= Failure::NoResponse;
         let is_connecting = self.own.uptime_ms < FIRST_CONNECTIONS_MS && self.own.peers.iter().any(is_pending);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_api::units::counted;
 use quorate_api::{DataOrigin, StoredIdentity, names};
 
 use crate::model::intent::ValidatedCluster;
@@ -33,9 +34,10 @@ pub(crate) fn adopt(pass: &mut Pass<'_>) -> Next {
     if decision.is_some() {
         pass.operate(Operation::Recover, None);
     } else if unused > 0 {
-        pass.report
-            .notes
-            .push(format!("{unused} retained volumes of an earlier cluster with this name are not in use"));
+        pass.report.notes.push(format!(
+            "this cluster does not use {} of an earlier cluster with this name",
+            counted(unused, "retained volume")
+        ));
     }
     decision
 }

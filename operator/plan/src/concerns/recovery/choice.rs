@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use quorate_api::units::{counted, counted_as};
 use quorate_api::{BackupLocation, DataOrigin, InspectedCopy, RestoredData};
 
 use super::provenance::BackupProvenance;
@@ -115,16 +116,19 @@ fn volume_loss(best: &CopyContents, volumes: &[ReadVolume<'_>], are_copies: bool
     let how = if same.iter().any(|(_, volume)| volume.log_damage.is_some()) { " to their end" } else { "" };
     let mut loss = vec![if read < quorum(voters) {
         format!(
-            "only {read} of {voters} voters' volumes were read{how}, so any acknowledged writes after revision {revision} are lost"
+            "only {read} of {} read{how}, so any acknowledged writes after revision {revision} are lost",
+            counted_as(voters, "voter's volume was", "voters' volumes were")
         )
     } else {
         format!(
-            "{read} of {voters} voters' volumes were read{how}, so no key-value write that they acknowledged is lost"
+            "{read} of {} read{how}, so no key-value write that they acknowledged is lost",
+            counted_as(voters, "voter's volume was", "voters' volumes were")
         )
     }];
     for (member, CopyContents { keys, .. }) in &others {
         loss.push(format!(
-            "{member} has data of a different history ({keys} keys), which is not used unless the other members are declared lost"
+            "{member} has data of a different history ({}), which is not used unless the other members are declared lost",
+            counted(keys, "key")
         ));
     }
     let has_registers = volumes.iter().any(|(_, volume)| volume.registers > 0);
@@ -137,11 +141,14 @@ impl CandidateCopy {
     pub fn status(&self) -> InspectedCopy {
         let summary = match (&self.contents, &self.member) {
             (Err(error), _) => error.clone(),
-            (Ok(c), None) => format!("backup of {} keys at revision {}", c.keys, c.revision),
+            (Ok(c), None) => format!("backup of {} at revision {}", counted(c.keys, "key"), c.revision),
             (Ok(c), Some(_)) => {
                 let CopyContents { keys, revision, last_index, last_term, .. } = c;
                 let damage = c.log_damage.as_ref().map(|damage| format!("; {damage}")).unwrap_or_default();
-                format!("{keys} keys at revision {revision}, log index {last_index}, term {last_term}{damage}")
+                format!(
+                    "{} at revision {revision}, log index {last_index}, term {last_term}{damage}",
+                    counted(keys, "key")
+                )
             }
         };
         InspectedCopy { claim_name: self.location.name().to_owned(), usable: self.contents.is_ok(), summary }

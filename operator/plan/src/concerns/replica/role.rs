@@ -12,6 +12,7 @@
 
 use quorate_api::names::ANNOTATION_RESEED;
 use quorate_api::replica::{ObservedRole, ReplicaRole};
+use quorate_api::units::counted_as;
 use quorate_cutover::SourceId;
 
 use super::follower::{follower_error, source_report};
@@ -185,8 +186,9 @@ fn decide(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, verdict: RoleVerdict
         }
         RoleVerdict::Drain(count) => Decision::Wait(Waiting::RolePending {
             why: format!(
-                "this cluster accepts writes until {count} transactions with other clusters have ended; \
-                 `kubectl quorate tx list` shows them"
+                "this cluster accepts writes until {} ended; \
+                 `kubectl quorate tx list` shows them",
+                counted_as(count, "transaction with other clusters has", "transactions with other clusters have")
             ),
         }),
         RoleVerdict::Wait(why) => Decision::Wait(Waiting::RolePending { why }),
