@@ -14,7 +14,7 @@ use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RangeRequ
 use serde_json::Value;
 use tokio::process::{Child, Command};
 
-use crate::chaos::members::channel;
+use crate::members::channel;
 use crate::poll;
 use crate::scenario::ScenarioReport;
 use crate::write_loop::WriteLoop;

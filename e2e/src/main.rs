@@ -4,6 +4,7 @@
 //! suite takes a KUBECONFIG. A writer runs during every scenario and verifies each acknowledged write.
 
 mod acks;
+mod admin;
 mod application;
 mod bench;
 mod chaos;
@@ -15,6 +16,7 @@ mod kubernetes;
 mod limits;
 mod lives;
 mod local;
+mod members;
 mod migration;
 mod monitoring;
 mod poll;
@@ -94,8 +96,6 @@ enum Command {
     Prepare(bench::prepare::PrepareArgs),
     /// Measures the put rate of the Rust client or of a plain gRPC stub (used by `cargo xtask bench clients`)
     PutLoad(bench::put_load::PutLoadArgs),
-    /// Adds network latency between members on one machine (used by `cargo xtask bench`)
-    Relay(bench::relay::RelayArgs),
     /// Injects faults into real processes and verifies the client history (used by `cargo xtask chaos`)
     Chaos(chaos::ChaosArgs),
     /// Measures how long writes are unavailable when the leader fails (used by `cargo xtask bench failover`)
@@ -130,7 +130,6 @@ async fn main() -> anyhow::Result<()> {
         Command::Load(args) => bench::load::run(args).await,
         Command::Prepare(args) => bench::prepare::run(args).await,
         Command::PutLoad(args) => bench::put_load::run(args).await,
-        Command::Relay(args) => bench::relay::run(args).await,
         Command::Chaos(args) => chaos::run(args).await,
         Command::Probe(args) => probe::run(args).await,
     }

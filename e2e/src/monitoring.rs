@@ -52,7 +52,7 @@ struct Prometheus {
 
 pub async fn run(args: MonitoringArgs) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("quorate-monitoring-{}", std::process::id()));
-    let operator_port = free_port()?;
+    let operator_port = quorate_testbed::free_port();
     let more = vec!["--listen-metrics".to_owned(), format!("127.0.0.1:{operator_port}")];
     let mut local = LocalCluster::new(args.local.clone(), &dir, more)?;
     let mut report = ScenarioReport::default();
@@ -227,7 +227,7 @@ fn metric_names(expression: &str) -> Vec<String> {
 
 impl Prometheus {
     fn start(args: &MonitoringArgs, local: &LocalCluster, dir: &Path, operator_port: u16) -> Result<Prometheus> {
-        let port = free_port()?;
+        let port = quorate_testbed::free_port();
         let strip = |url: String| url.trim_start_matches("http://").to_owned();
         let members: Vec<String> = local.endpoints()?.into_iter().map(strip).collect();
         let rules = args.chart.canonicalize()?.join("rules/quorate.yaml");
@@ -281,10 +281,6 @@ impl Prometheus {
         let Some((_, body)) = text.split_once("\r\n\r\n") else { bail!("GET {path}: no answer") };
         serde_json::from_str(body).with_context(|| format!("GET {path}: {body}"))
     }
-}
-
-fn free_port() -> Result<u16> {
-    Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
 fn encoded(text: &str) -> String {

@@ -25,7 +25,7 @@ use tonic::{Code, Status};
 
 use crate::bench::rounds::{PairedRounds, percentiles_ms};
 use crate::bench::table::ResultTable;
-use crate::chaos::members::{Kind, Members, Program};
+use crate::members::{Kind, Members, Program};
 
 /// The interval between writes, which is the resolution of the measurement.
 const TICK: Duration = Duration::from_millis(2);

@@ -275,6 +275,28 @@ fn imports_are_found_in_use_groups_and_path_expressions() {
     assert_eq!(names_after("crate::", source), ["a", "b", "c"]);
 }
 
+/// The Kubernetes scenarios are exempt, because they run their tools on the nodes of the cluster.
+#[test]
+fn tests_run_fault_tools_only_through_the_faults_module() {
+    let tools = r#"strace iptables netns unshare mkfs fallocate "mount" umount /sys/fs/cgroup LD_PRELOAD"#;
+    let mut used = BTreeSet::new();
+    for file in crate_dependencies().keys().flat_map(|dir| rust_files(&root().join(dir))).collect::<BTreeSet<_>>() {
+        let path = file.strip_prefix(root()).expect("under the root").display().to_string();
+        let is_test = path.starts_with("e2e/") || path.contains("/tests/");
+        if !is_test || path.starts_with("e2e/src/kubernetes/") || path == "e2e/tests/tidy.rs" {
+            continue;
+        }
+        let text = std::fs::read_to_string(&file).expect("source files are text");
+        for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['/', '#'])) {
+            for tool in tools.split(' ').filter(|tool| line.contains(tool)) {
+                assert!(path.starts_with("e2e/testbed/src/faults/"), "{path} uses {tool}: use quorate_testbed::faults");
+                used.insert(tool);
+            }
+        }
+    }
+    assert_eq!(used, tools.split(' ').collect(), "the faults module does not use every listed tool");
+}
+
 #[test]
 fn every_test_script_is_in_a_directory_that_a_test_reads() {
     let read = |file: &PathBuf| std::fs::read_to_string(file).expect("source files are text");

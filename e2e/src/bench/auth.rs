@@ -2,7 +2,6 @@
 
 use anyhow::Result;
 
-use super::admin::Administrator;
 use super::cluster::BenchCluster;
 use super::load::EVEN_CLIENTS;
 use super::rounds::PairedRounds;
@@ -12,7 +11,7 @@ use super::table::ResultTable;
 pub async fn run(setup: &BenchSetup) -> Result<()> {
     let (open, secured) = (BenchCluster::start(setup, 3, &[]).await?, BenchCluster::start(setup, 3, &[]).await?);
     // The load runs as a user with a permission for its prefix `k`, because root skips the range checks.
-    Administrator::connect(&secured).await?.add_users(&["k"]).await?;
+    secured.administrator().await?.add_users(&["k"]).await?;
     let failures = ["--user=k:k", "--logins=100", "--wrong-password"];
     let (user, logins) = (&failures[..1], &failures[..2]);
     let mut table = ResultTable::new("With | Puts/s | Without | Ratio | p99 µs | Without | Ratio");

@@ -1,15 +1,18 @@
 //! The cluster of a benchmark, and the CPU time and memory that it uses under load.
 
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quorate_testbed::{LOOPBACK, MemberPorts, OwnedProcess, TempCa, TestbedMember, free_port, initial_cluster};
+use quorate_testbed::faults::{PeerRelays, SyscallFault};
+use quorate_testbed::{LOOPBACK, MemberPorts, TempCa, TestbedMember, initial_cluster};
 use tonic::transport::{Channel, Endpoint};
 
 use super::load::LoadRound;
 use super::setup::{BenchSetup, output, wait_for};
+use crate::admin::Administrator;
 
 const ETCD_TIMING: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
 
@@ -19,7 +22,7 @@ const ETCD_TIMING: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=
 pub struct BenchCluster {
     pub members: Vec<TestbedMember>,
     e2e: PathBuf,
-    _relay: Option<OwnedProcess>,
+    pub relays: PeerRelays,
 }
 
 impl BenchCluster {
@@ -39,11 +42,15 @@ impl BenchCluster {
     }
 
     /// Starts three members of quorate-node or etcd. Their clients and peers must present a certificate signed by `ca`.
-    /// If `wrapper` is not empty, each member runs under that command.
-    pub fn with_mutual_tls(setup: &BenchSetup, program: &Path, ca: &TempCa, wrapper: &str) -> Result<BenchCluster> {
+    pub fn with_mutual_tls(
+        setup: &BenchSetup,
+        program: &Path,
+        ca: &TempCa,
+        fault: Option<SyscallFault>,
+    ) -> Result<BenchCluster> {
         let mut cluster = BenchCluster::define(setup, program, 3)?;
         for member in &mut cluster.members {
-            member.wrapper = wrapper.split_whitespace().map(str::to_owned).collect();
+            member.wrapper = fault.map(SyscallFault::wrapper).unwrap_or_default();
         }
         let flags = cluster.use_mutual_tls(ca);
         cluster.launch(&flags.iter().map(String::as_str).collect::<Vec<_>>())
@@ -70,15 +77,11 @@ impl BenchCluster {
 
     /// Starts the members behind a relay that adds each member's one-way delay from `delays_us`.
     pub async fn in_zones(setup: &BenchSetup, delays_us: &[u64], flags: &[&str]) -> Result<BenchCluster> {
-        let (mut cluster, mut routes) =
-            (BenchCluster::define(setup, &setup.node(), delays_us.len().try_into()?)?, Vec::new());
-        for (member, delay_us) in cluster.members.iter_mut().zip(delays_us) {
-            let relayed = format!("{LOOPBACK}:{}", free_port());
-            member.peer_url = format!("http://{relayed}");
-            routes.push(format!("{relayed}={LOOPBACK}:{}={delay_us}", member.ports.peer));
+        let mut cluster = BenchCluster::define(setup, &setup.node(), delays_us.len().try_into()?)?;
+        for (at, member) in cluster.members.iter_mut().enumerate() {
+            cluster.relays.insert(at, member, Ipv4Addr::LOCALHOST).await?;
+            cluster.relays.set_delay(at, Duration::from_micros(delays_us[at]));
         }
-        let mut relay = setup.command("quorate-e2e");
-        cluster._relay = Some(OwnedProcess::spawn(relay.args(["relay", "--routes", &routes.join(",")]))?);
         // Registers are the last feature to become available, because the leader must first choose their replicas.
         cluster.launch(flags)?.ready(&["--operation=register-write"]).await
     }
@@ -92,7 +95,7 @@ impl BenchCluster {
             member
         };
         let members = ('a'..).take(size.into()).map(member).collect();
-        Ok(BenchCluster { members, e2e: setup.programs.join("quorate-e2e"), _relay: None })
+        Ok(BenchCluster { members, e2e: setup.programs.join("quorate-e2e"), relays: PeerRelays::default() })
     }
 
     pub(super) fn launch(self, flags: &[&str]) -> Result<BenchCluster> {
@@ -111,6 +114,14 @@ impl BenchCluster {
     pub(super) async fn ready(self, flags: &[&str]) -> Result<BenchCluster> {
         wait_for("the cluster to start", async || self.load(1, Duration::from_millis(200), flags)).await?;
         Ok(self)
+    }
+
+    /// Waits until the cluster version has been raised far enough for quotas, and therefore also for users and
+    /// transactions.
+    pub async fn administrator(&self) -> Result<Administrator> {
+        let admin = Administrator(Endpoint::from_shared(self.members[0].admin_url.clone())?.connect_lazy());
+        wait_for("cluster version 0.4", async || admin.delete_quota("absent").await).await?;
+        Ok(admin)
     }
 
     /// Returns the client URL of one member.

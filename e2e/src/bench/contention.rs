@@ -13,7 +13,6 @@ use quorate_testbed::{LOOPBACK, OwnedProcess, free_port};
 use serde_json::json;
 use tonic::transport::Channel;
 
-use super::admin::Administrator;
 use super::cluster::BenchCluster;
 use super::rounds::PairedRounds;
 use super::setup::{BenchSetup, wait_for};
@@ -40,7 +39,7 @@ pub async fn run(setup: &BenchSetup) -> Result<()> {
     let participants =
         [("stock", stock.endpoints()), (PAYEES[0], format!("http://{address}")), (PAYEES[1], billing.endpoints())];
     for cluster in [&stock, &billing] {
-        Administrator::connect(cluster).await?.add_participants(&participants).await?;
+        cluster.administrator().await?.add_participants(&participants).await?;
     }
     let coordinator = TransactionsClient::new(stock.channels()?.remove(0));
     for payee in PAYEES {

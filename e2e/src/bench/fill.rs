@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
-use crate::chaos::members::channel;
+use crate::members::channel;
 use crate::poll::until;
 
 const CONCURRENCY: usize = 4;

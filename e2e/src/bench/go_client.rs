@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
+use quorate_testbed::faults::{SyscallEffect, SyscallFault};
 use quorate_testbed::{LOOPBACK, OwnedProcess, TempCa, TestIdentity, free_port};
 
 use super::OtherServerArgs;
@@ -23,11 +24,7 @@ use super::setup::{BenchSetup, output};
 use super::table::ResultTable;
 use crate::kube_apiserver;
 
-/// A wrapper command that adds 2 ms to each flush of a server. The seccomp filter lets all other system calls run at
-/// full speed. strace relies on the filter only after a thread's first traced call, so it also traces `sigaltstack`,
-/// which every Rust and Go thread calls when it starts.
-const SLOW_FLUSHES: &str = "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace=fdatasync,fsync,sigaltstack \
-                            -e inject=fdatasync,fsync:delay_exit=2000";
+const SLOW_FLUSH: SyscallEffect = SyscallEffect::DelayAfter(Duration::from_millis(2));
 
 /// The server setup that a table row is measured on. Consecutive rows with the same setup use the same running servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,10 +111,10 @@ struct GoClientBench<'a> {
 
 impl GoClientBench<'_> {
     async fn start(&self, program: &Path, deployment: BenchDeployment) -> Result<GoLoadTarget> {
-        let wrapper = if deployment == BenchDeployment::SlowDisk { SLOW_FLUSHES } else { "" };
+        let fault = (deployment == BenchDeployment::SlowDisk).then(|| SyscallFault::flushes(SLOW_FLUSH));
         let cluster = match deployment {
             BenchDeployment::WithoutTls => BenchCluster::start_program(self.setup, program, 3, &[]).await?,
-            _ => BenchCluster::with_mutual_tls(self.setup, program, &self.ca, wrapper)?,
+            _ => BenchCluster::with_mutual_tls(self.setup, program, &self.ca, fault)?,
         };
         let pids = cluster.members.iter().map(|member| Ok(member.pid()?.to_string())).collect::<Result<Vec<_>>>()?;
         let mut flags = vec![format!("-server-pids={}", pids.join(","))];

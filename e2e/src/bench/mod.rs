@@ -1,6 +1,5 @@
-//! The benchmarks of `cargo xtask bench`, and the load generators and the relay that they start.
+//! The benchmarks of `cargo xtask bench`, and the load generators that they start.
 
-pub mod admin;
 mod archive;
 mod auth;
 mod backup;
@@ -22,7 +21,6 @@ pub mod load;
 pub mod prepare;
 pub mod put_load;
 mod quota;
-pub mod relay;
 mod replica;
 mod request_records;
 pub mod rounds;

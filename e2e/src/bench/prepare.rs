@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::MoveLeaderRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use super::setup::wait_for;
-use crate::chaos::members::{channel, status};
+use crate::members::{channel, status};
 
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 
@@ -36,7 +36,7 @@ pub async fn run(args: PrepareArgs) -> Result<()> {
 
 /// Succeeds if all members report the first one as leader. Otherwise requests a transfer and fails, so that the caller
 /// retries.
-async fn lead(endpoints: &[String]) -> Result<()> {
+pub(super) async fn lead(endpoints: &[String]) -> Result<()> {
     let mut ids = Vec::new();
     let mut leaders = Vec::new();
     for endpoint in endpoints {

@@ -4,11 +4,13 @@
 //! All processes share one machine, so the replica's own work also slows the primary's clients. The primary's CPU time
 //! per put is not affected by this sharing, so it shows the cost that remains when each cluster has its own machines.
 
+use std::net::Ipv4Addr;
 use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Result;
-use quorate_testbed::{LOOPBACK, OwnedProcess, free_port};
+use quorate_testbed::OwnedProcess;
+use quorate_testbed::faults::PeerRelays;
 
 use super::cluster::BenchCluster;
 use super::lag::LagReporter;
@@ -61,13 +63,11 @@ pub async fn run(setup: &BenchSetup) -> Result<()> {
 /// Measures the primary while a replica follows it through a relay. Then switches over under the same load.
 async fn with_replica(setup: &BenchSetup, primary: &BenchCluster, rate: &str) -> Result<ReplicaSample> {
     let replica = BenchCluster::start_empty(setup, 3, &FLAGS)?;
-    let (mut routes, mut relayed) = (Vec::new(), Vec::new());
-    for member in &primary.members {
-        let address = format!("{LOOPBACK}:{}", free_port());
-        routes.push(format!("{address}={LOOPBACK}:{}={}", member.ports.client, LINK_DELAY.as_micros()));
-        relayed.push(address);
+    let (mut relays, mut relayed) = (PeerRelays::default(), Vec::new());
+    for (at, member) in primary.members.iter().enumerate() {
+        relayed.push(relays.listen(at, Ipv4Addr::LOCALHOST, member.ports.client).await?.to_string());
+        relays.set_delay(at, LINK_DELAY);
     }
-    let _relay = OwnedProcess::spawn(setup.command("quorate-e2e").args(["relay", "--routes", &routes.join(",")]))?;
     let ctl = |subcommand: &str| {
         let mut command = setup.command("quoratectl");
         command.args(["replica", subcommand, "--endpoints", &replica.endpoints()]);

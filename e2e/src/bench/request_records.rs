@@ -4,12 +4,12 @@ use std::io::{BufRead, BufReader};
 
 use anyhow::{Result, ensure};
 
-use super::admin::{Administrator, HIGH_RATES};
 use super::cluster::BenchCluster;
 use super::load::EVEN_CLIENTS;
 use super::rounds::PairedRounds;
 use super::setup::BenchSetup;
 use super::table::ResultTable;
+use crate::admin::HIGH_RATES;
 
 pub async fn run(setup: &BenchSetup) -> Result<()> {
     let mut table = ResultTable::new("With | Puts/s | Without | Ratio | CPU µs per put | Without | Ratio");
@@ -23,7 +23,7 @@ pub async fn run(setup: &BenchSetup) -> Result<()> {
     let start = async |flags: &[&str]| BenchCluster::start(setup, 3, flags).await;
     let accounted = [start(&[]).await?, start(&["--disable-load-accounting"]).await?];
     let limits = [[("bytes", 1 << 30)].as_slice(), &HIGH_RATES].concat();
-    Administrator::connect(&accounted[0]).await?.set_quota("k", &[], &limits).await?;
+    accounted[0].administrator().await?.set_quota("k", &[], &limits).await?;
     compare("Accounting and limits", &accounted).await?;
     drop(accounted);
     // No request is sampled, so the members never connect to this address.

@@ -12,7 +12,6 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tonic::transport::Channel;
 
-use super::admin::Administrator;
 use super::cluster::BenchCluster;
 use super::rounds::percentiles_ms;
 use super::setup::{BenchSetup, wait_for};
@@ -35,7 +34,7 @@ pub async fn run(setup: &BenchSetup) -> Result<()> {
     let clusters = try_join_all(NAMES.map(|_| BenchCluster::start(setup, 3, &[]))).await?;
     let participants: Vec<_> = NAMES.into_iter().zip(clusters.iter().map(BenchCluster::endpoints)).collect();
     for cluster in &clusters {
-        Administrator::connect(cluster).await?.add_participants(&participants).await?;
+        cluster.administrator().await?.add_participants(&participants).await?;
     }
     let coordinator = TransactionsClient::new(clusters[0].channels()?.remove(0));
     let first = async || execute(coordinator.clone(), Protocol::ThreePhase, 0).await.context("it did not commit");

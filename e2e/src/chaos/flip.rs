@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use fastrand::Rng;
+use quorate_testbed::command::tool;
+use quorate_testbed::faults::volume::with_tmpfs;
 use rustix::process::Signal;
 
 use crate::chaos::load::ONCE_PREFIX;
-use crate::chaos::members::Members;
-use crate::chaos::rig::tool;
 use crate::chaos::{Campaign, ClassResult, Setting, judge};
+use crate::members::Members;
 use crate::poll;
 use crate::writer::read_all;
 
@@ -50,14 +51,16 @@ pub async fn run(setting: &Setting) -> Result<Vec<ClassResult>> {
         let part = Setting { dir: setting.dir.join(format!("from-{done}")), ..setting.clone() };
         std::fs::create_dir_all(&part.dir)?;
         // Use tmpfs, because every round copies a member's data directory.
-        tool("mount", ["-t", "tmpfs", "chaos", &part.dir.to_string_lossy()]).await?;
-        let result = some(&part, rounds, &mut rng, &mut outcomes).await;
-        let is_broken = result.as_ref().map_or(true, |rows| rows.iter().any(|r| r.problem.is_some()));
-        if is_broken {
-            let to = setting.dir.join("broken");
-            tool("cp", ["-a", "--sparse=always", &part.dir.to_string_lossy(), &to.to_string_lossy()]).await?;
-        }
-        tool("umount", ["-l", &part.dir.to_string_lossy()]).await?;
+        let (result, is_broken) = with_tmpfs(&part.dir, async {
+            let result = some(&part, rounds, &mut rng, &mut outcomes).await;
+            let is_broken = result.as_ref().map_or(true, |rows| rows.iter().any(|r| r.problem.is_some()));
+            if is_broken {
+                let to = setting.dir.join("broken");
+                tool("cp", ["-a", "--sparse=always", &part.dir.to_string_lossy(), &to.to_string_lossy()]).await?;
+            }
+            Ok((result, is_broken))
+        })
+        .await?;
         merge(&mut rows, result?);
         done += rounds;
         if is_broken {

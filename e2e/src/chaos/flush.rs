@@ -7,14 +7,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quorate_testbed::command::tool;
+use quorate_testbed::faults::SyscallEffect::{DelayBefore, FailOnce};
+use quorate_testbed::faults::SyscallFault;
 
-use crate::chaos::rig::{Tamper, tool};
 use crate::chaos::{Campaign, ClassResult, Setting};
 use crate::poll;
 
 const ROUNDS: u32 = 5;
-/// The system calls that a member uses to flush its log and checkpoints.
-const FLUSHES: &str = "fdatasync,fsync";
 /// Timeout for the process to exit after a failed flush.
 const END_LIMIT: Duration = Duration::from_secs(10);
 /// How long a flush hangs.
@@ -33,18 +33,9 @@ pub async fn run(setting: &Setting) -> Result<Vec<ClassResult>> {
 
 async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
     let rounds = setting.rounds(ROUNDS);
-    campaign
-        .class("flush fails on leader", rounds, async |c, _| {
-            let victim = c.members.led().await?;
-            fails(c, victim).await
-        })
-        .await?;
-    campaign
-        .class("flush fails on follower", rounds, async |c, _| {
-            let victim = (c.members.led().await? + 1) % 3;
-            fails(c, victim).await
-        })
-        .await?;
+    for (name, offset) in [("flush fails on leader", 0), ("flush fails on follower", 1)] {
+        campaign.class(name, rounds, async |c, _| fails(c, (c.members.led().await? + offset) % 3).await).await?;
+    }
     campaign
         .class("flush hangs on leader", rounds, async |c, _| {
             let victim = c.members.led().await?;
@@ -74,10 +65,9 @@ async fn fails(campaign: &mut Campaign, victim: usize) -> Result<u32> {
     let member = &mut campaign.members.list[victim];
     let log_from = member.log_bytes();
     // Make the first flush of each thread fail. Only one thread flushes the log, so the log gets exactly one error.
-    let inject = format!("{FLUSHES}:error=EIO:when=1");
-    let tamper = Tamper::attach(member.pid()?, FLUSHES, &inject, trace).await?;
+    let tracer = SyscallFault::flushes(FailOnce("EIO")).attach(member.pid()?, trace).await?;
     let status = member.ended(END_LIMIT).await.context("the member kept running after a failed flush")?;
-    let lines = tamper.detach().await?;
+    let lines = tracer.detach().await?;
     ensure!(!status.success(), "the member exited successfully after a failed flush");
     let seen = lines.iter().filter(|l| l.contains("(INJECTED)")).count();
     ensure!(seen > 0, "no flush error was injected");
@@ -105,10 +95,9 @@ fn no_second_try(lines: &[String]) -> Result<()> {
 /// Delays a member's flushes. Returns the longest gap between acknowledged writes during the delay.
 async fn hangs(campaign: &mut Campaign, victim: usize) -> Result<Duration> {
     let trace = campaign.context.dir.join("trace");
-    let inject = format!("{FLUSHES}:delay_enter={}", HANG.as_micros());
-    let tamper = Tamper::attach(campaign.members.list[victim].pid()?, FLUSHES, &inject, trace).await?;
+    let tracer = SyscallFault::flushes(DelayBefore(HANG)).attach(campaign.members.list[victim].pid()?, trace).await?;
     let seen = poll::until("a flush to hang", HANG, Duration::from_millis(10), async || {
-        ensure!(tamper.lines().iter().any(|l| l.contains("sync(")), "no flush was called");
+        ensure!(tracer.lines().iter().any(|l| l.contains("sync(")), "no flush was called");
         Ok(())
     });
     // The hanging flush is already visible in the trace, because strace starts a call's trace line as soon as the call
@@ -119,7 +108,7 @@ async fn hangs(campaign: &mut Campaign, victim: usize) -> Result<Duration> {
     let gap = campaign.recorder().take_gap();
     // Wait for the flush to return, because strace marks a call as delayed only at that point.
     tokio::time::sleep(HANG / 2).await;
-    let lines = tamper.detach().await?;
+    let lines = tracer.detach().await?;
     ensure!(lines.iter().any(|l| l.contains("(DELAYED)")), "no flush was delayed");
     Ok(gap)
 }
@@ -127,21 +116,18 @@ async fn hangs(campaign: &mut Campaign, victim: usize) -> Result<Duration> {
 /// Checks with `dd` that strace can inject flush errors and delays.
 async fn self_test(dir: &Path) -> Result<()> {
     let file = dir.join("self-test");
-    let dd = |inject: &'static str| {
-        let out = format!("of={}", file.display());
-        async move {
-            let args = ["-f", "-e", "trace=fdatasync", "-e", inject, "dd", "if=/dev/zero"];
-            let started = std::time::Instant::now();
-            let result = tool("strace", args.into_iter().chain([out.as_str(), "count=1", "conv=fdatasync"])).await;
-            (result, started.elapsed())
-        }
+    let dd = async |effect| {
+        let (mut words, out) = (SyscallFault::flushes(effect).wrapper(), format!("of={}", file.display()));
+        words.extend(["dd", "if=/dev/zero", &out, "count=1", "conv=fdatasync"].map(str::to_owned));
+        let started = std::time::Instant::now();
+        (tool(&words[0], &words[1..]).await, started.elapsed())
     };
-    let (failed, _) = dd("inject=fdatasync:error=EIO").await;
+    let (failed, _) = dd(FailOnce("EIO")).await;
     ensure!(
         failed.is_err_and(|e| e.to_string().contains("Input/output error")),
         "the injected flush error had no effect"
     );
-    let (slow, took) = dd("inject=fdatasync:delay_enter=300000").await;
+    let (slow, took) = dd(DelayBefore(Duration::from_millis(300))).await;
     slow?;
     ensure!(took >= Duration::from_millis(300), "an injected delay of 300 ms took {} ms", took.as_millis());
     std::fs::remove_file(&file)?;

@@ -2,15 +2,14 @@
 //! continue. A leader with a full disk either rejects writes that add data or transfers leadership. A member that exits
 //! must log the reason. Reads must continue, and the cluster must recover once space is freed.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use quorate_testbed::faults::volume::Image;
 
-use crate::chaos::members::Members;
-use crate::chaos::rig::{Image, tool};
 use crate::chaos::{Campaign, ClassResult, Setting};
 use crate::diagnosis::oracle::KnownFault;
+use crate::members::Members;
 use crate::poll;
 
 const ROUNDS: u32 = 2;
@@ -61,26 +60,18 @@ pub async fn run(setting: &Setting) -> Result<Vec<ClassResult>> {
 
 async fn classes(campaign: &mut Campaign, setting: &Setting, images: &[Image]) -> Result<()> {
     let rounds = setting.rounds(ROUNDS);
-    campaign
-        .class("full disk of follower", rounds, async |c, _| {
-            let victim = (c.members.led().await? + 1) % 3;
-            fill(c, images, &[victim]).await
-        })
-        .await?;
-    campaign
-        .class("full disk of leader", rounds, async |c, _| {
-            let victim = c.members.led().await?;
-            fill(c, images, &[victim]).await
-        })
-        .await?;
+    for (name, offset) in [("full disk of follower", 1), ("full disk of leader", 0)] {
+        campaign
+            .class(name, rounds, async |c, _| fill(c, images, &[(c.members.led().await? + offset) % 3]).await)
+            .await?;
+    }
     campaign.class("full disk of all", rounds, async |c, _| fill(c, images, &[0, 1, 2]).await).await
 }
 
 async fn fill(campaign: &mut Campaign, images: &[Image], victims: &[usize]) -> Result<u32> {
     let log_from: Vec<u64> = campaign.members.list.iter().map(|member| member.log_bytes()).collect();
-    let mut ballasts = Vec::new();
     for victim in victims {
-        ballasts.push(ballast(&images[*victim]).await?);
+        ballast(&images[*victim]).await?;
     }
     let faults: Vec<_> = victims.iter().copied().map(KnownFault::VolumeFull).collect();
     let diagnosed = campaign.check_status(0, &faults).await;
@@ -88,9 +79,7 @@ async fn fill(campaign: &mut Campaign, images: &[Image], victims: &[usize]) -> R
     let shown = shows(campaign, victims, &log_from).await;
     let reads = if shown.is_ok() { reads_go_on(campaign, victims).await } else { Ok(()) };
     campaign.recorder().pad_values(0);
-    for ballast in &ballasts {
-        std::fs::remove_file(ballast)?;
-    }
+    victims.iter().try_for_each(|victim| images[*victim].free())?;
     let shown = shown?;
     reads.and(diagnosed)?;
     eprintln!("      {shown:?}");
@@ -165,24 +154,17 @@ async fn reads_go_on(campaign: &mut Campaign, victims: &[usize]) -> Result<()> {
 }
 
 /// Allocates a file that nearly fills the disk. Retries, because the members' writes change the free space.
-async fn ballast(image: &Image) -> Result<PathBuf> {
-    let path = image.mount.join("ballast");
-    let shown = path.to_string_lossy().into_owned();
-    poll::until("the file that fills the disk to be allocated", BALLAST_LIMIT, POLL, async || {
-        let bytes = image.free_bytes()?.saturating_sub(LEFT_BYTES).to_string();
-        tool("fallocate", ["-l", bytes.as_str(), shown.as_str()]).await
-    })
-    .await?;
-    Ok(path)
+async fn ballast(image: &Image) -> Result<()> {
+    poll::until("the disk to be filled", BALLAST_LIMIT, POLL, async || image.fill(LEFT_BYTES).await).await
 }
 
 async fn self_test(setting: &Setting) -> Result<()> {
     let mut image = Image::create(&setting.dir, "self-test", 64).await?;
-    let ballast = ballast(&image).await?;
+    ballast(&image).await?;
     let result = std::fs::write(image.mount.join("more"), vec![b'x'; usize::try_from(2 * LEFT_BYTES)?]);
     let refused = result.is_err_and(|e| e.kind() == std::io::ErrorKind::StorageFull);
     ensure!(refused, "a write of {} bytes succeeded on the full disk", 2 * LEFT_BYTES);
-    std::fs::remove_file(ballast)?;
+    image.free()?;
     image.unmount().await?;
     eprintln!("    self-test: a write to the full disk fails with ENOSPC");
     Ok(())

@@ -24,7 +24,7 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio_stream::StreamExt;
 
 use crate::chaos::load::{ChaosRecorder, ONCE_PREFIX, kept};
-use crate::chaos::members::{Members, channel};
+use crate::members::{Members, channel};
 use crate::poll;
 use crate::writer::{plain, read_all};
 

@@ -20,7 +20,7 @@ use quorate_proto::etcdserverpb::{request_op, response_op};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::chaos::members::channel;
+use crate::members::channel;
 use crate::poll;
 use crate::write_loop::{WriteLoopProgress, await_writes};
 use crate::writer::plain;

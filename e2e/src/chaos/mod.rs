@@ -2,18 +2,16 @@
 //!
 //! Each suite injects one kind of fault in rounds while clients run. A fault class passes only if its self-test shows
 //! that injection works, every round triggers the fault, and the clients' history passes verification. The working
-//! directory of a failed run is kept. `quorate-checker` checks the history, and `rig` injects the faults.
+//! directory of a failed run is kept. `quorate-checker` checks the history.
 
 mod flip;
 mod flush;
 mod full;
 pub mod judge;
 pub mod load;
-pub mod members;
 mod network;
 mod power;
 mod processes;
-pub mod rig;
 mod transactions;
 
 use std::path::{Path, PathBuf};
@@ -23,11 +21,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use fastrand::Rng;
+use quorate_testbed::faults::volume::Image;
 
 use crate::diagnosis::oracle::{KnownFault, await_diagnosis};
+use crate::members::{Home, Kind, Members, Program};
 use load::{ChaosRecorder, Load};
-use members::{Home, Kind, Members, Program};
-use rig::Image;
 
 /// Timeout for every member to accept writes again after a fault.
 const HEAL_LIMIT: Duration = Duration::from_secs(20);

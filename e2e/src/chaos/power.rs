@@ -5,11 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quorate_testbed::faults::volume::{Image, cut_power};
+use quorate_testbed::faults::{SyscallEffect, SyscallFault};
 use rustix::process::Signal;
 
-use crate::chaos::members::{Members, Program};
-use crate::chaos::rig::{Image, cut_power};
 use crate::chaos::{Campaign, ClassResult, Setting, judge};
+use crate::members::{Members, Program};
 
 const ROUNDS: u32 = 20;
 /// Size of each disk image, which is enough for the log segments, the spare segment and checkpoints.
@@ -54,10 +55,7 @@ async fn start(setting: &Setting, prefix: Vec<String>) -> Result<(Campaign, Vec<
 async fn lying_disks_lose(setting: &Setting) -> Result<()> {
     let setting = Setting { dir: setting.dir.join("lying"), ..setting.clone() };
     std::fs::create_dir_all(&setting.dir)?;
-    let strace = ["strace", "-D", "-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync,fsync"];
-    let inject = ["-e", "inject=fdatasync,fsync:retval=0"];
-    let prefix = strace.iter().chain(&inject).map(|w| (*w).to_owned()).collect();
-    let (mut campaign, mut images) = start(&setting, prefix).await?;
+    let (mut campaign, mut images) = start(&setting, SyscallFault::flushes(SyscallEffect::Skip).wrapper()).await?;
     let mut lost = None;
     for _ in 0..LYING_CUTS_MAX {
         if let Err(error) = cut(&mut campaign, &mut images).await {

@@ -7,9 +7,9 @@ use anyhow::{Result, ensure};
 use fastrand::Rng;
 use rustix::process::Signal;
 
-use crate::chaos::members::Members;
 use crate::chaos::{Campaign, ClassResult, Setting};
 use crate::diagnosis::oracle::KnownFault;
+use crate::members::Members;
 use crate::poll;
 
 const KILL_ROUNDS: u32 = 10;

@@ -18,14 +18,14 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
+use quorate_testbed::faults::network::{self, Cut, cut_for};
 use rustix::process::Signal;
 use tokio::task::JoinSet;
 
 use crate::chaos::load::Load;
-use crate::chaos::members::{Members, channel};
-use crate::chaos::network::{self, Cut, cut_for};
 use crate::chaos::processes::pause;
 use crate::chaos::{ClassResult, HEAL_LIMIT, Setting, judge};
+use crate::members::{Home, Members, channel};
 use crate::poll;
 use crate::transfers::{Bank, NOTES, START, account_key, put};
 use crate::writer::{ClientTlsArgs, read_all};
@@ -65,11 +65,10 @@ struct Trial {
 
 pub async fn run(setting: &Setting) -> Result<Vec<ClassResult>> {
     network::build(NAMES.len() * MEMBERS).await?;
-    network::self_test().await.context("self-test of the network faults")?;
     let mut clusters = Vec::new();
     for (at, name) in NAMES.iter().enumerate() {
         let dir = setting.dir.join(name);
-        let homes = (0..MEMBERS).map(|n| network::home(&dir, MEMBERS * at + n)).collect();
+        let homes = (0..MEMBERS).map(|n| Home::on_bridge(&dir, MEMBERS * at + n)).collect();
         let mut members = Members::new(setting.program(&["--snapshot-count", "20000"]), homes, &dir)?;
         members.start_all()?;
         clusters.push(members);
@@ -381,7 +380,7 @@ impl Trial {
         let follower = MEMBERS * at + (leader + 1) % MEMBERS;
         let own = (0..MEMBERS).map(|n| MEMBERS * at + n).filter(|n| *n != follower);
         let cuts: Vec<Cut> = own.flat_map(|n| [Cut::between(n, follower), Cut::between(follower, n)]).collect();
-        network::cut(&cuts, &[]).await?;
+        network::cut(&cuts).await?;
         let made = async {
             tokio::time::sleep(STALE_AFTER).await;
             let before = self.noted(at, leader).await?;
@@ -389,7 +388,7 @@ impl Trial {
             Ok::<_, anyhow::Error>(self.noted(at, leader).await? - before)
         };
         let made = made.await;
-        network::mend(&cuts, &[]).await?;
+        network::mend(&cuts).await?;
         ensure!(made? > 0, "no transfer involving {} committed while one follower was isolated", NAMES[at]);
         Ok(())
     }
@@ -424,12 +423,12 @@ impl Trial {
             .await?;
             // Installing the rules takes longer than the pre-commit phase, so pause the participants meanwhile.
             self.signal_others(at, Signal::STOP)?;
-            let is_cut = network::cut(&cuts, &[]).await;
+            let is_cut = network::cut(&cuts).await;
             self.signal_others(at, Signal::CONT)?;
             is_cut?;
             let open = pre_committed(&self.clusters[at]).await;
             if !open.as_ref().is_ok_and(|open| !open.is_empty()) {
-                network::mend(&cuts, &[]).await?;
+                network::mend(&cuts).await?;
                 open?;
                 continue;
             }
@@ -447,7 +446,7 @@ impl Trial {
                     Ok(())
                 });
             let decided = decided.await;
-            network::mend(&cuts, &[]).await?;
+            network::mend(&cuts).await?;
             return decided;
         }
         bail!("none of {CUTS_MAX} network partitions interrupted a transaction between pre-commit and commit")
@@ -549,7 +548,7 @@ impl Trial {
 /// Isolates a leader temporarily. Only the rules that affect the leader's own followers must drop packets, because
 /// members of other clusters may not contact the leader during that time.
 async fn cut_leader_off(cuts: &[Cut]) -> Result<()> {
-    let seen = cut_for(ONE_WAY_CUT, cuts, &[]).await?;
+    let seen = cut_for(ONE_WAY_CUT, cuts).await?;
     ensure!(seen >= MEMBERS - 1, "only {seen} of these firewall rules dropped a packet: {cuts:?}");
     Ok(())
 }

@@ -1,17 +1,18 @@
 //! Chooses and injects the faults of a run.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, bail};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use quorate_testbed::faults::{LinkCut, SyscallEffect, SyscallFault};
 use rustix::process::Signal;
 
 use super::certificates::ChainFlaw;
 use super::oracle::{HEALTH_LIMIT, KnownFault, POLL};
-use super::rig::{DiagnosisRig, DiagnosisSetup};
-use crate::bench::relay::RelayCut;
-use crate::chaos::members::admin_status;
-use crate::chaos::rig::Tamper;
+use super::run::{DiagnosisRun, DiagnosisSetup};
+use crate::members::admin_status;
 use crate::poll;
 
 /// The prefix of the keys that fill the store, which a remedy may delete.
@@ -86,7 +87,7 @@ pub fn setup_for(injections: &[Injection], rng: &mut fastrand::Rng) -> Diagnosis
     }
 }
 
-impl DiagnosisRig {
+impl DiagnosisRun {
     /// Injects a fault into members that it takes from `unaffected`.
     pub async fn inject(&mut self, injection: Injection, unaffected: &mut Vec<usize>) -> Result<()> {
         let mut victim = || unaffected.pop().context("every member already has a fault");
@@ -109,7 +110,7 @@ impl DiagnosisRig {
             }
             LostDisk => {
                 let at = victim()?;
-                self.erase(at)?;
+                self.rig.replace_directory(at, None)?;
                 self.maybe_restart(at)?;
                 KnownFault::DiskLost(at)
             }
@@ -123,13 +124,13 @@ impl DiagnosisRig {
             }
             NewAddress => {
                 let at = victim()?;
-                self.change_address(at);
+                self.rig.change_address(at).await?;
                 self.start(at, &[])?;
                 KnownFault::Moved(at)
             }
             ShiftedClock => {
                 let (at, seconds) = (victim()?, self.pick([-3_600, -30, 30, 600]));
-                self.clocks[at].set_offset_ms(seconds * 1_000);
+                self.rig.clocks[at].set_offset_ms(seconds * 1_000);
                 KnownFault::Clock(at)
             }
             SlowDisk => return self.delay_flushes(victim()?).await,
@@ -151,7 +152,7 @@ impl DiagnosisRig {
 
     async fn take_down(&mut self, at: usize) -> Result<KnownFault> {
         let signal = self.pick([Signal::KILL, Signal::TERM, Signal::STOP]);
-        let member = &mut self.members[at];
+        let member = &mut self.rig.members[at];
         member.signal(signal)?;
         if signal != Signal::STOP {
             poll::until("an exit", HEALTH_LIMIT, POLL / 10, async || member.try_ended()?.context("it runs")).await?;
@@ -160,10 +161,10 @@ impl DiagnosisRig {
     }
 
     fn cut(&mut self, from: usize, to: usize) -> KnownFault {
-        let cut = Some(self.pick([RelayCut::Silent, RelayCut::Reset]));
-        self.routes[to].set_cut(from, cut);
+        let cut = Some(self.pick([LinkCut::Silent, LinkCut::Reset]));
+        self.rig.relays.set_cut(from, to, cut);
         if self.pick(["one-way", "two-way"]) == "two-way" {
-            self.routes[from].set_cut(to, cut);
+            self.rig.relays.set_cut(to, from, cut);
         }
         KnownFault::Link(from, to)
     }
@@ -191,12 +192,13 @@ impl DiagnosisRig {
 
     async fn delay_flushes(&mut self, at: usize) -> Result<()> {
         // A member that has just been restarted cannot answer until its first flushes have returned.
-        let url = &self.members[at].admin_url;
+        let url = &self.rig.members[at].admin_url;
         poll::until("the member to start", HEALTH_LIMIT, POLL, async || admin_status(url).await).await?;
-        let inject = format!("fdatasync,fsync:delay_enter={}", self.pick(["700ms", "1000s"]));
-        match Tamper::attach(self.members[at].pid()?, "fdatasync,fsync", &inject, self.dir.path().join("trace")).await {
+        let delay = SyscallEffect::DelayBefore(self.pick([Duration::from_millis(700), Duration::from_secs(1_000)]));
+        match SyscallFault::flushes(delay).attach(self.rig.members[at].pid()?, self.rig.dir.path().join("trace")).await
+        {
             Ok(tracer) => {
-                self.tracer = Some(tracer);
+                self.rig.tracer = Some(tracer);
                 self.faults.push(KnownFault::SlowDisk(at));
             }
             // Many distributions let only root trace a process that is not a child.

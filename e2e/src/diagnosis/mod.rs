@@ -8,7 +8,7 @@ mod faults;
 pub mod oracle;
 mod planned;
 pub mod remedies;
-mod rig;
+mod run;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ use crate::scenario::ScenarioReport;
 use faults::{INJECTIONS, Injection};
 use oracle::{DETECTION_LIMIT, HEALTH_LIMIT, KnownFault, PrintedStatus};
 use planned::{EPISODES, PlannedEpisode};
-use rig::DiagnosisRig;
+use run::DiagnosisRun;
 
 /// A diagnosis must stay right for this long.
 const STABLE_FOR: Duration = Duration::from_secs(8);
@@ -82,25 +82,24 @@ async fn run_seed(node: &Path, seed: u64, latencies: &RefCell<Vec<Duration>>) ->
     // A change of distance needs the same relay as a cut.
     let needs = if episode == Some(PlannedEpisode::NewDistance) { &[Injection::CutLink][..] } else { &injections[..] };
     let setup = faults::setup_for(needs, &mut rng);
-    let mut rig = DiagnosisRig::new(node, setup, rng).await?;
+    let mut run = DiagnosisRun::new(node, setup, rng).await?;
     let subject = episode.map_or_else(|| format!("{injections:?}"), |episode| format!("{episode:?}"));
-    rig.history.push(format!("seed {seed}: {subject} with {setup:?}"));
+    run.history.push(format!("seed {seed}: {subject} with {setup:?}"));
     let result = Box::pin(async {
         match episode {
-            Some(episode) => rig.perform(episode).await?,
-            None => rig.break_and_repair(&injections).await?,
+            Some(episode) => run.perform(episode).await?,
+            None => run.break_and_repair(&injections).await?,
         }
-        rig.verify_writes().await
+        run.verify_writes().await
     })
     .await;
-    latencies.borrow_mut().append(&mut rig.latencies);
-    rig.dir.disable_cleanup(result.is_err());
-    let transcript = rig.history.join("\n");
-    result.with_context(|| format!("{transcript}\nthe logs are in {}", rig.dir.path().display()))?;
+    latencies.borrow_mut().append(&mut run.latencies);
+    let transcript = run.history.join("\n");
+    result.with_context(|| format!("{transcript}\nthe logs are in {}", run.rig.keep_files().display()))?;
     Ok(transcript)
 }
 
-impl DiagnosisRig {
+impl DiagnosisRun {
     /// Starts all members and writes the first keys. Returns the leader.
     async fn form_cluster(&mut self) -> Result<usize> {
         (0..self.setup.size).try_for_each(|at| self.start(at, &[]))?;

@@ -1,12 +1,12 @@
 //! Compares the output of `quoratectl status --cluster` with the faults that a suite has injected.
 
 use std::fmt;
-use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate_testbed::program;
 use serde::Deserialize;
+
+use crate::explore::rig::quoratectl;
 
 /// The time within which every running member must report a fault, on a busy machine.
 pub const DETECTION_LIMIT: Duration = Duration::from_secs(20);
@@ -112,12 +112,6 @@ pub struct PrintedStatus {
     pub verdict: String,
     pub findings: Vec<PrintedFinding>,
     members: Vec<serde::de::IgnoredAny>,
-}
-
-pub async fn quoratectl(connection: &[String], command: &str) -> Result<Output> {
-    let mut process = tokio::process::Command::new(program("quoratectl"));
-    process.args(connection).arg("--command-timeout=10s").args(command.split(' '));
-    Ok(process.stdin(Stdio::null()).kill_on_drop(true).output().await?)
 }
 
 impl PrintedStatus {

@@ -1,13 +1,12 @@
 //! Operations without a fault, during which no finding may advise a repair.
 
-use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 
 use super::oracle::{HEALTH_LIMIT, KnownFault, PrintedStatus};
-use super::rig::DiagnosisRig;
+use super::run::DiagnosisRun;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PlannedEpisode {
@@ -22,7 +21,7 @@ use PlannedEpisode::*;
 
 pub const EPISODES: [PlannedEpisode; 5] = [StaggeredStart, RollingRestart, Replacement, LeaderTransfer, NewDistance];
 
-impl DiagnosisRig {
+impl DiagnosisRun {
     pub async fn perform(&mut self, episode: PlannedEpisode) -> Result<()> {
         let size = self.setup.size;
         let chosen = self.rng.usize(..size) + if episode == StaggeredStart { 0 } else { self.form_cluster().await? };
@@ -54,7 +53,7 @@ impl DiagnosisRig {
                 self.watch(5..8).await?;
                 let (at, delay_ms) = (chosen % size, self.rng.u64(20..120));
                 self.note(&format!("delay the links of m{at} by {delay_ms} ms"));
-                self.routes[at].delay_us.store(delay_ms * 1_000, Ordering::Relaxed);
+                self.rig.relays.set_delay(at, Duration::from_millis(delay_ms));
                 self.watch(20..25).await?;
             }
         }
@@ -88,11 +87,11 @@ impl DiagnosisRig {
 
     async fn stop(&mut self, at: usize) -> Result<()> {
         self.note(&format!("stop m{at}"));
-        self.members[at].signal(Signal::TERM)?;
+        self.rig.members[at].signal(Signal::TERM)?;
         // This keeps the member from being asked.
         self.faults = vec![KnownFault::Down(at)];
         let end = Instant::now() + HEALTH_LIMIT;
-        while self.members[at].try_ended()?.is_none() {
+        while self.rig.members[at].try_ended()?.is_none() {
             ensure!(Instant::now() < end, "m{at} does not stop");
             self.watch(1..2).await?;
         }
@@ -106,11 +105,12 @@ impl DiagnosisRig {
         self.watch_command(&format!("member remove m{at}")).await?;
         self.watch(0..3).await?;
         if !keeps_address {
-            self.change_address(at);
+            self.rig.change_address(at).await?;
         }
         let role = if is_learner { " --learner" } else { "" };
-        let flags =
-            self.watch_command(&format!("member add m{at} --peer-urls {}{role}", self.members[at].peer_url)).await?;
+        let flags = self
+            .watch_command(&format!("member add m{at} --peer-urls {}{role}", self.rig.members[at].peer_url))
+            .await?;
         self.watch(1..7).await?;
         self.start_successor(at, &flags)?;
         self.watch(5..8).await?;

@@ -7,15 +7,15 @@ use anyhow::Result;
 
 use super::faults::BALLAST;
 use super::oracle::{KnownFault, PrintedFinding, advises_removal, has_word};
-use super::rig::DiagnosisRig;
-use crate::chaos::members::status;
+use super::run::DiagnosisRun;
+use crate::members::status;
 
 /// The quoratectl commands in a message, without the name of the program.
 pub fn quoted_commands(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').filter_map(|part| part.strip_prefix("quoratectl "))
 }
 
-impl DiagnosisRig {
+impl DiagnosisRun {
     /// Removes the repaired faults from `faults`. A failed command is not an error, because another fault can block it.
     pub async fn follow(&mut self, finding: &PrintedFinding) -> Result<()> {
         let mut machines: Vec<usize> = (0..self.setup.size).filter(|at| finding.is_about(*at)).collect();
@@ -45,10 +45,10 @@ impl DiagnosisRig {
             self.start(at, &[])?;
         }
         if says(&["network", "firewall", "firewalls"]) {
-            for other in 0..self.routes.len() {
+            for other in 0..self.setup.size {
                 if self.clear(KnownFault::Link(at, other)) || self.clear(KnownFault::Link(other, at)) {
-                    self.routes[at].set_cut(other, None);
-                    self.routes[other].set_cut(at, None);
+                    self.rig.relays.set_cut(other, at, None);
+                    self.rig.relays.set_cut(at, other, None);
                 }
             }
         }
@@ -58,10 +58,10 @@ impl DiagnosisRig {
             self.chains.install(at, None)?;
         }
         if says(&["clock", "clocks", "NTP"]) && self.clear(KnownFault::Clock(at)) {
-            self.clocks[at].set_offset_ms(0);
+            self.rig.clocks[at].set_offset_ms(0);
         }
         if says(&["disk", "volume", "flush", "flushes"]) && self.clear(KnownFault::SlowDisk(at)) {
-            self.tracer = None;
+            self.rig.tracer = None;
         }
         Ok(())
     }
@@ -71,7 +71,7 @@ impl DiagnosisRig {
         let command = printed.unwrap_or("member remove MEMBER").replace("MEMBER", &format!("m{at}"));
         if self.command(&command).await.is_ok() {
             self.clear(KnownFault::DiskLost(at));
-            self.members[at].kill();
+            self.rig.members[at].kill();
             self.vacancy = Some(at);
         }
     }
@@ -88,7 +88,7 @@ impl DiagnosisRig {
                 ["status", ..] | ["member", "remove" | "add", ..] | ["move-leader", "MEMBER"] => {}
                 ["compact", "REVISION"] => {
                     let via = self.running()[0];
-                    let revision = status(&self.members[via].admin_url).await?.header.unwrap_or_default().revision;
+                    let revision = status(&self.rig.members[via].admin_url).await?.header.unwrap_or_default().revision;
                     self.command(&format!("compact {revision}")).await?;
                     self.clear(KnownFault::StoreFull);
                 }

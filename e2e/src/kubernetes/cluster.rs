@@ -44,6 +44,11 @@ impl Cluster {
         self.run(&PathBuf::from("docker"), args, None).await
     }
 
+    /// Adds or removes a firewall rule for the packets that a node forwards.
+    pub async fn filter(&self, node: &str, verb: &str, rule: &[&str]) -> Result<String> {
+        self.node(&[&["exec", node, "iptables", verb, "FORWARD"], rule].concat()).await
+    }
+
     async fn run(&self, program: &PathBuf, args: &[&str], stdin: Option<&str>) -> Result<String> {
         let mut command = Command::new(program);
         command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
+use quorate_testbed::command::tool_within;
 use quorate_testbed::{initial_cluster, program};
 
-use crate::chaos::members::admin_status;
-use crate::chaos::rig::{tool, tool_within};
 use crate::diagnosis::oracle::{KnownFault, await_diagnosis};
+use crate::members::admin_status;
 use crate::scenario::ScenarioReport;
 use crate::{explore, poll};
 use pod::{LimitedPod, PodSize};
@@ -227,13 +227,13 @@ impl<'a> LimitExplorer<'a> {
                 self.writer.slowest.take();
                 churn.await?;
                 self.note(format!("slowest put {} ms", self.writer.slowest.take().as_millis()));
-                self.pods.borrow()[at].free_volume()?;
+                self.pods.borrow()[at].image.free()?;
                 self.check_status(&[]).await
             }
             LimitEpisode::FillAllVolumes => self.fill_all_volumes(keys, quota_keys).await,
             LimitEpisode::RaiseMemory => {
                 let raised = self.size.memory_mib * 3 / 2;
-                self.pods.borrow().iter().try_for_each(|pod| pod.limit_memory(raised))?;
+                self.pods.borrow().iter().try_for_each(|pod| pod.cgroup.limit_memory(raised))?;
                 // An idle member reads its limits every four seconds.
                 tokio::time::sleep(Duration::from_secs(5)).await;
                 churn.await
@@ -358,8 +358,8 @@ impl<'a> LimitExplorer<'a> {
         let url = self.admin_urls().swap_remove(at);
         poll::until("a finding about the full volume", RECOVERY_LIMIT, POLL, async || {
             // The member may still be freeing space.
-            let ballast = self.pods.borrow()[at].ballast_command()?;
-            let _ = tool("fallocate", ballast).await;
+            let filling = self.pods.borrow()[at].image.fill(0);
+            let _ = filling.await;
             let findings = admin_status(&url).await?.findings;
             ensure!(findings.iter().any(|finding| ["DiskFull", "DiskNearlyFull"].contains(&finding.reason.as_str())));
             Ok(())
@@ -382,7 +382,7 @@ impl<'a> LimitExplorer<'a> {
         self.writer.discard_tombstones().await?;
         let took = self.writer.await_space(RECOVERY_LIMIT).await?;
         self.note(format!("resumed in {} ms", took.as_millis()));
-        self.pods.borrow().iter().try_for_each(LimitedPod::free_volume)?;
+        self.pods.borrow().iter().try_for_each(|pod| pod.image.free())?;
         self.settle().await?;
         self.check_status(&[]).await?;
         self.writer.churn(keys, keys).await

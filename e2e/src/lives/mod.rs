@@ -4,8 +4,8 @@
 //! come before and after the damage. Throughout, a supervisor restarts every process that exits, and [`oracle`] uses
 //! every member. The explorer repairs the cluster only by running the commands that the member prints.
 
+mod flags;
 mod oracle;
-mod rig;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -17,10 +17,12 @@ use rustix::process::Signal;
 use crate::diagnosis::oracle::await_diagnosis;
 use crate::diagnosis::remedies::quoted_commands;
 use crate::explore;
+use crate::explore::rig::{ExplorerRig, PeerRouting};
 use crate::scenario::ScenarioReport;
+use flags::FlagStyle;
 use oracle::LifeOracle;
-use rig::{FlagStyle, LifeRig, MEMBERS};
 
+const MEMBERS: usize = 3;
 const EPISODES: usize = 2;
 /// The time within which a cluster must recover, or a member must print a remedy, on a busy machine.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
@@ -47,10 +49,19 @@ pub async fn run(args: LivesArgs) -> Result<()> {
     let explore = async |seed: u64| {
         let style = [FlagStyle::Kubeadm, FlagStyle::Static, FlagStyle::Operator, FlagStyle::UpgradedKubeadm]
             [usize::try_from(seed % 4)?];
-        let rig = LifeRig::new(&node, style, seed).await?;
+        let rig =
+            ExplorerRig::new(&node, MEMBERS, PeerRouting::RelayedInNetwork(u8::try_from(1 + seed % 250)?)).await?;
         let history = vec![format!("seed {seed} with the flags of {style:?}")];
-        let mut explorer =
-            LifeExplorer { rig, oracle: LifeOracle::default(), rng: fastrand::Rng::with_seed(seed), history };
+        let mut explorer = LifeExplorer {
+            rig,
+            style,
+            is_seed_replaced: false,
+            has_grown: false,
+            copies: Default::default(),
+            oracle: LifeOracle::default(),
+            rng: fastrand::Rng::with_seed(seed),
+            history,
+        };
         let result = Box::pin(explorer.explore()).await;
         result.with_context(|| {
             explorer.history.dedup();
@@ -66,7 +77,13 @@ pub async fn run(args: LivesArgs) -> Result<()> {
 }
 
 struct LifeExplorer {
-    rig: LifeRig,
+    rig: ExplorerRig,
+    style: FlagStyle,
+    /// Whether the operator has replaced its first member, whose successor joins like any other.
+    is_seed_replaced: bool,
+    has_grown: bool,
+    /// The copies of each member's data directory, oldest first.
+    copies: [Vec<PathBuf>; MEMBERS],
     oracle: LifeOracle,
     rng: fastrand::Rng,
     history: Vec<String>,
@@ -134,27 +151,27 @@ impl LifeExplorer {
     }
 
     async fn grow(&mut self) -> Result<()> {
-        if self.rig.style == FlagStyle::Static {
-            (0..MEMBERS).try_for_each(|at| self.rig.start(at))?;
+        if self.style == FlagStyle::Static {
+            (0..MEMBERS).try_for_each(|at| self.start(at))?;
         } else {
-            self.rig.start(0)?;
-            self.rig.activate().await?;
+            self.start(0)?;
+            self.activate().await?;
             for at in 1..MEMBERS {
                 self.settle(at).await?;
                 self.copy(0)?;
                 let add = format!("member add m{at} --peer-urls {}", self.rig.members[at].peer_url);
                 self.run_command(&add, at).await?;
-                self.rig.start(at)?;
+                self.start(at)?;
             }
         }
         self.settle(MEMBERS).await?;
-        self.rig.has_grown = true;
+        self.has_grown = true;
         (0..MEMBERS).try_for_each(|at| self.copy(at))
     }
 
     fn copy(&mut self, at: usize) -> Result<()> {
         self.history.push(format!("copy m{at}"));
-        self.rig.copy(at)
+        self.rig.copy(at).map(|copy| self.copies[at].push(copy))
     }
 
     /// Injects a fault that loses no data, and ends it.
@@ -173,26 +190,26 @@ impl LifeExplorer {
                 Ok(())
             }
             2 | 3 => {
-                self.rig.isolate(Some(at));
+                self.rig.relays.isolate(Some(at));
                 if choice == 3 {
-                    (0..MEMBERS).try_for_each(|member| self.rig.start(member))?;
+                    (0..MEMBERS).try_for_each(|member| self.start(member))?;
                 }
                 self.observe_for(1_200..2_200).await?;
-                self.rig.isolate(None);
+                self.rig.relays.isolate(None);
                 Ok(())
             }
             _ => {
                 (0..MEMBERS).for_each(|member| self.rig.members[member].kill());
-                self.rig.start(at)?;
+                self.start(at)?;
                 self.observe_for(1_200..1_800).await?;
-                others.into_iter().try_for_each(|other| self.rig.start(other))
+                others.into_iter().try_for_each(|other| self.start(other))
             }
         }
     }
 
     async fn restart_loop(&mut self, at: usize) -> Result<()> {
         for _ in 0..self.rng.usize(1..5) {
-            self.rig.start(at)?;
+            self.start(at)?;
             self.observe_for(0..400).await?;
         }
         Ok(())
@@ -202,7 +219,8 @@ impl LifeExplorer {
         self.history.push(format!("give m{at} a new address"));
         self.settle(MEMBERS).await?;
         let since = self.rig.members[at].log_bytes();
-        self.rig.move_address(at).await?;
+        self.rig.change_address(at).await?;
+        self.start(at)?;
         let end = Instant::now() + SETTLE_LIMIT;
         while !self.rig.members[at].log_since(since).contains(UPDATE) {
             ensure!(Instant::now() < end, "m{at} prints no remedy for its new address");
@@ -217,18 +235,18 @@ impl LifeExplorer {
     async fn damage(&mut self) -> Result<Vec<usize>> {
         let at = self.choose_member();
         let owner = [None, None, Some(at), Some(at), Some((at + 1) % MEMBERS)][self.rng.usize(..5)];
-        let copy = owner.and_then(|owner| self.rng.choice(self.rig.copies[owner].clone()));
+        let copy = owner.and_then(|owner| self.rng.choice(self.copies[owner].clone()));
         self.history.push(format!("replace the directory of m{at} with {copy:?}"));
         self.rig.replace_directory(at, copy.as_deref())?;
         if copy.is_none() && self.rng.u8(..4) == 0 {
             // No member can know that it had a predecessor while the peers are out of reach. It must halt once they
             // return.
             self.history.push(format!("start m{at} out of reach"));
-            self.rig.isolate(Some(at));
+            self.rig.relays.isolate(Some(at));
             self.oracle.excused = Some(at);
-            self.rig.start(at)?;
+            self.start(at)?;
             self.observe_for(1_500..2_500).await?;
-            self.rig.isolate(None);
+            self.rig.relays.isolate(None);
         } else {
             self.restart_loop(at).await?;
         }
@@ -244,19 +262,19 @@ impl LifeExplorer {
         self.history.push(format!("force a new cluster on m{survivor}"));
         self.oracle.await_copy(&self.rig, survivor, SETTLE_LIMIT).await?;
         (0..MEMBERS).for_each(|at| self.rig.members[at].kill());
-        self.rig.start_with(survivor, &["--force-new-cluster".to_owned()])?;
+        self.start_with(survivor, &["--force-new-cluster".to_owned()])?;
         self.oracle.await_copy(&self.rig, survivor, SETTLE_LIMIT).await?;
         let victims: Vec<usize> = (0..MEMBERS).filter(|at| *at != survivor).collect();
         for &at in &victims {
             self.rig.mark_log(at);
-            self.rig.start(at)?;
+            self.start(at)?;
             self.await_verdict(at, DETECTION_LIMIT).await?;
             self.rig.members[at].kill();
         }
-        self.rig.isolate(Some(survivor));
-        victims.iter().try_for_each(|at| self.rig.start(*at))?;
+        self.rig.relays.isolate(Some(survivor));
+        victims.iter().try_for_each(|at| self.start(*at))?;
         self.observe_for(1_000..1_500).await?;
-        self.rig.isolate(None);
+        self.rig.relays.isolate(None);
         Ok(victims)
     }
 
@@ -283,10 +301,10 @@ impl LifeExplorer {
         let printed = self.follow(at, remedy, REPLACE).await?;
         // A later copy would be of a removed member. The first may be from before the cluster grew, which any successor
         // must notice.
-        self.rig.copies[at].truncate(usize::from(at == 0));
+        self.copies[at].truncate(usize::from(at == 0));
         if must_move {
             let flags: Vec<String> = printed.split_whitespace().map(str::to_owned).collect();
-            self.rig.rejoin(at, &flags)?;
+            self.rejoin(at, &flags)?;
         }
         let end = Instant::now() + SETTLE_LIMIT;
         while !self.observe().await?[at] {

@@ -11,8 +11,9 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 
-use super::rig::{LifeRig, MEMBERS};
-use crate::chaos::members::channel;
+use super::MEMBERS;
+use crate::explore::rig::ExplorerRig;
+use crate::members::channel;
 use crate::poll;
 
 const CALL_LIMIT: Duration = Duration::from_millis(400);
@@ -57,7 +58,7 @@ async fn write(url: &str, key: Bytes) -> Result<WrittenKeys> {
 
 impl LifeOracle {
     /// Uses every member once, and returns which of them acknowledged a write.
-    pub async fn probe(&mut self, rig: &LifeRig) -> Result<[bool; MEMBERS]> {
+    pub async fn probe(&mut self, rig: &ExplorerRig) -> Result<[bool; MEMBERS]> {
         self.writes += 1;
         let key = |at: usize| Bytes::from(format!("w{}-m{at}", self.writes));
         let use_member = async |at: usize| {
@@ -83,7 +84,7 @@ impl LifeOracle {
     }
 
     /// Waits until a member has every write that any member has acknowledged or served.
-    pub async fn await_copy(&self, rig: &LifeRig, at: usize, limit: Duration) -> Result<()> {
+    pub async fn await_copy(&self, rig: &ExplorerRig, at: usize, limit: Duration) -> Result<()> {
         poll::until("a complete copy", limit, PROBE_PAUSE, async || {
             let keys = read(&rig.members[at].client_url, false).await?;
             ensure!(keys.is_superset(&self.acknowledged), "m{at} lacks acknowledged writes");

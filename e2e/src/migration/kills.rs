@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_proto::quorate::v1::ReplicaStatusRequest;
 use quorate_proto::quorate::v1::replica_client::ReplicaClient;
 use quorate_proto::quorate::v1::replica_status::Role;
-use quorate_testbed::Breakpoint;
+use quorate_testbed::faults::Breakpoint;
 use rustix::process::Signal;
 use tokio::time::timeout;
 

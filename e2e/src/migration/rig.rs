@@ -11,7 +11,8 @@ use anyhow::{Context, Result, ensure};
 use quorate_client::{Client, ClientConfig, Txn};
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_testbed::{LOOPBACK, MemberPorts, TcpProxy, Testbed, TestbedMember, initial_cluster, program};
+use quorate_testbed::faults::TcpProxy;
+use quorate_testbed::{LOOPBACK, MemberPorts, Testbed, TestbedMember, initial_cluster, program};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 

@@ -13,9 +13,8 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::quorate::v1::replica_client::ReplicaClient;
 use quorate_proto::quorate::v1::{ReplicaStatus, ReplicaStatusRequest};
-use quorate_testbed::{
-    LOOPBACK, MemberPorts, TcpProxy, TempCa, Testbed, TestbedMember, free_port, initial_cluster, program,
-};
+use quorate_testbed::faults::TcpProxy;
+use quorate_testbed::{LOOPBACK, MemberPorts, TempCa, Testbed, TestbedMember, free_port, initial_cluster, program};
 use tokio::process::Command;
 
 use super::rig::{HANG_LIMIT, LoggedProcess, POLL, connect, start_proxy};

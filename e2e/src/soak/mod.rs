@@ -18,7 +18,7 @@ use clap::Args;
 use quorate_client::{ClientConfig, Pem};
 use quorate_testbed::{LOOPBACK, MemberPorts, OwnedProcess, TempCa, TestbedMember, initial_cluster, program};
 
-use crate::chaos::members::admin_status;
+use crate::members::admin_status;
 use crate::processes;
 use crate::scenario::ScenarioReport;
 

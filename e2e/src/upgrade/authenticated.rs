@@ -13,7 +13,7 @@ use tonic::Code;
 use super::cluster::MixedCluster;
 use super::rolling::{RollingArgs, audit};
 use super::{CURRENT_VERSION, contents, eventually, origins, users};
-use crate::chaos::members::Program;
+use crate::members::Program;
 
 const USER: &str = "shop";
 const ALLOWED_KEY: &str = "shop/key";

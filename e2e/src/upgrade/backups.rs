@@ -12,7 +12,7 @@ use super::repository::{DirectoryRepository, RunningArchiver};
 use super::rolling::RollingArgs;
 use super::{WAIT_LIMIT, eventually};
 use crate::chaos::judge::current_revision;
-use crate::chaos::members::Program;
+use crate::members::Program;
 
 /// Restores the cluster from its own backup, which begins a new incarnation. Revisions continue without a gap.
 pub async fn restore_in_place(cluster: &MixedCluster, programs: &Path) -> Result<()> {

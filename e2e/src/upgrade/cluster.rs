@@ -13,7 +13,7 @@ use tokio::process::Command;
 use tonic::transport::Channel;
 
 use super::{CALL_LIMIT, WAIT_LIMIT, eventually, output};
-use crate::chaos::members::{Home, Kind, Members, Program, channel};
+use crate::members::{Home, Kind, Members, Program, channel};
 
 /// The addresses are fixed, because the fixture data directories that are checked into the repository contain them.
 const HOST: &str = "127.0.81.1";

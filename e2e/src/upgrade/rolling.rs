@@ -13,7 +13,7 @@ use super::repository::DirectoryRepository;
 use super::workload::UpgradeWorkload;
 use super::{CURRENT_VERSION, EarlierRelease, TOO_OLD, WAIT_LIMIT, backups, eventually, quotas};
 use crate::chaos::judge::current_revision;
-use crate::chaos::members::{ChaosMember, Program};
+use crate::members::{ChaosMember, Program};
 use crate::scenario::ScenarioReport;
 
 const ALL: [usize; 3] = [0, 1, 2];

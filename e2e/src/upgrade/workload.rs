@@ -12,7 +12,7 @@ use super::patterns::{PatternRound, ROUND_LIMIT, check_register, is_transient};
 use super::{CALL_LIMIT, EarlierRelease, POLL, WAIT_LIMIT, eventually};
 use crate::chaos::judge::{check_acks, current_revision, same_hashes};
 use crate::chaos::load::Load;
-use crate::chaos::members::channel;
+use crate::members::channel;
 use crate::transfers::{Bank, NOTES};
 use crate::write_loop::{WriteAttempt, WriteFailure, WriteLoop, WritingClient};
 use crate::writer::{ClientTlsArgs, read_all};

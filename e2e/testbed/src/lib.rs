@@ -5,15 +5,15 @@
 
 mod certificates;
 mod cluster;
+pub mod command;
+pub mod faults;
 mod manual;
 mod member;
 mod ports;
 pub mod postgres;
 mod process;
 mod programs;
-mod proxy;
 pub mod s3;
-mod shifted_clock;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -25,8 +25,6 @@ pub use member::{TestbedMember, initial_cluster};
 pub use ports::{MemberPorts, free_port};
 pub use process::OwnedProcess;
 pub use programs::{program, tool};
-pub use proxy::{Breakpoint, PausedConnection, TcpProxy};
-pub use shifted_clock::ShiftedClock;
 
 pub const LOOPBACK: &str = "127.0.0.1";
 

@@ -1,6 +1,7 @@
 //! One member: its addresses, flags, process and log.
 
 use std::fs::File;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 
@@ -64,6 +65,11 @@ impl TestbedMember {
         for url in [&mut self.client_url, &mut self.admin_url, &mut self.origin] {
             url.replace_range(..url.find(':').unwrap_or_default(), scheme);
         }
+    }
+
+    /// Changes the address in `peer_url`, and keeps its scheme.
+    pub fn set_peer_address(&mut self, address: SocketAddr) {
+        self.peer_url.replace_range(self.peer_url.find("//").unwrap_or_default().., &format!("//{address}"));
     }
 
     /// Replaces `flags` with the member's name and addresses, followed by `extra`.

@@ -3,7 +3,8 @@
 
 use std::process::Command;
 
-use quorate_testbed::{ManualExample, ShiftedClock, TcpProxy, Testbed, TestbedMember, program, wait_for};
+use quorate_testbed::faults::{LinkCut, PeerRelays, ShiftedClock};
+use quorate_testbed::{ManualExample, Testbed, TestbedMember, program, wait_for};
 
 use crate::manual::output_of;
 
@@ -32,12 +33,13 @@ fn ctl(member: &TestbedMember, words: &str) -> String {
 #[ignore = "slow: `cargo xtask test slow`"]
 async fn every_member_reports_a_broken_link_and_a_wrong_clock_once() {
     let mut cluster = Testbed::configure(3, "http", &[]);
-    let proxy = TcpProxy::start(cluster.members[2].ports.peer).await.unwrap();
-    let (direct, clock) = (cluster.members[2].peer_url.clone(), ShiftedClock::new(&cluster.dir().join("clock")));
-    for flag in cluster.members.iter_mut().flat_map(|member| &mut member.flags) {
-        if !flag.starts_with("--listen") {
-            *flag = flag.replace(&direct, &proxy.url());
-        }
+    let (mut relays, clock) = (PeerRelays::default(), ShiftedClock::new(&cluster.dir().join("clock")));
+    for at in [1, 2] {
+        let direct = cluster.members[at].peer_url.clone();
+        relays.insert(at, &mut cluster.members[at], std::net::Ipv4Addr::LOCALHOST).await.unwrap();
+        let relayed = cluster.members[at].peer_url.clone();
+        let flags = cluster.members.iter_mut().flat_map(|member| &mut member.flags);
+        flags.filter(|flag| !flag.starts_with("--listen")).for_each(|flag| *flag = flag.replace(&direct, &relayed));
     }
     let variables = clock.env().into_iter().map(|(name, value)| format!("{name}={value}"));
     cluster.members[1].wrapper = ["env".to_owned()].into_iter().chain(variables).collect();
@@ -45,11 +47,11 @@ async fn every_member_reports_a_broken_link_and_a_wrong_clock_once() {
     ctl(&cluster.members[0], "move-leader m0");
     await_series(&cluster.members, "quorate_health 0");
 
-    proxy.cut_callers(vec![cluster.members[1].peer_url.clone()]);
+    relays.set_cut(1, 2, Some(LinkCut::Reset));
     await_series(&cluster.members, r#"quorate_finding{reason="LinkDown",severity="warning",subject=""} 1"#);
     await_series([&cluster.members[1]], r#"quorate_peer_reachable{peer="m2"} 0"#);
     wait_for("the warning", || (warnings(&cluster.members[0], "LinkDown") > 0).then_some(()));
-    proxy.cut_callers(Vec::new());
+    relays.set_cut(1, 2, None);
     clock.set_offset_ms(-60_000);
     await_series(&cluster.members, r#"quorate_finding{reason="ClockSkew",severity="warning",subject="m1"} 1"#);
     wait_for("the warning", || (warnings(&cluster.members[0], "the clock of m1 is") > 0).then_some(()));

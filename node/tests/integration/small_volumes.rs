@@ -5,6 +5,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use quorate_proto::etcdserverpb as pb;
+use quorate_testbed::faults::volume::private_tmpfs_script;
 
 use crate::common::{Cluster, Member, until};
 
@@ -19,9 +20,7 @@ fn run_on_volume(cluster: &mut Cluster, at: usize, prepare: &str) {
     let dir = cluster.data_dir(at);
     std::fs::create_dir_all(&dir).expect("a directory");
     let log = File::create(dir.with_extension("log")).expect("a log");
-    let dir = dir.display();
-    let mount = format!("mount -t tmpfs -o size=64m volume {dir} && (cd {dir} && {prepare}) && exec \"$0\" \"$@\"");
-    cluster.run_under(at, "new", &format!("exec unshare -Urm sh -c '{mount}' \"$0\" \"$@\""), log.into());
+    cluster.run_under(at, "new", &private_tmpfs_script(&dir, 64, prepare), log.into());
 }
 
 fn start(count: usize) -> Cluster {

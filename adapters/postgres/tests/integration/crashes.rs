@@ -1,8 +1,9 @@
 //! Kills each process at each step of the protocol.
 
 use quorate_proto::quorate::v1 as pb;
-use quorate_testbed::Breakpoint::{self, After, Before};
-use quorate_testbed::{PausedConnection, free_port, wait_for};
+use quorate_testbed::faults::Breakpoint::{self, After, Before};
+use quorate_testbed::faults::PausedConnection;
+use quorate_testbed::{free_port, wait_for};
 
 use crate::shop::{Shop, assert_contains, sale};
 

@@ -95,7 +95,7 @@ fn an_abort_releases_the_row_locks_of_a_prepare_in_progress() {
     // Case 2: the abort arrives after the adapter has died, while its `PREPARE TRANSACTION` is still on the way to the
     // server.
     let (mut participant, delayed) = (shop.participant(), request(&shop, 2));
-    let pause = shop.pause_at(quorate_testbed::Breakpoint::Before("PREPARE TRANSACTION"), || {
+    let pause = shop.pause_at(quorate_testbed::faults::Breakpoint::Before("PREPARE TRANSACTION"), || {
         shop.runtime.spawn(async move { participant.prepare(delayed).await });
     });
     shop.restart_adapter();

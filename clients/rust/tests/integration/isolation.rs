@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use quorate_client::Keys;
-use quorate_testbed::{TcpProxy, Testbed, initial_cluster};
+use quorate_testbed::faults::TcpProxy;
+use quorate_testbed::{Testbed, initial_cluster};
 
 use crate::{connect, until, version};
 

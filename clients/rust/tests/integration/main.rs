@@ -18,7 +18,8 @@ use std::time::Duration;
 use quorate_client::proto::admin::v1::ConfigureRequest;
 use quorate_client::proto::admin::v1::admin_client::AdminClient;
 use quorate_client::{Client, ClientConfig, Outcome, Reason};
-use quorate_testbed::{TcpProxy, Testbed};
+use quorate_testbed::Testbed;
+use quorate_testbed::faults::TcpProxy;
 
 /// A timeout that is reached only if a test hangs.
 const LONG: Duration = Duration::from_secs(90);

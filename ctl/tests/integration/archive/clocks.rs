@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use quorate_client::Client;
-use quorate_testbed::{ShiftedClock, Testbed};
+use quorate_testbed::Testbed;
+use quorate_testbed::faults::ShiftedClock;
 
 use super::undo::quoratectl;
 use super::{ArchiveRig, ArchiverProcess, connect, put};

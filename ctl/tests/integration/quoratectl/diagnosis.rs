@@ -8,6 +8,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp};
 use quorate_proto::quorate::v1::participant_client::ParticipantClient;
 use quorate_proto::quorate::v1::{IdentifyRequest, PrepareRequest, Share};
+use quorate_testbed::faults::{SyscallEffect, SyscallFault};
 use quorate_testbed::{TempCa, Testbed, wait_for};
 
 use super::manual::runner::{NO_MACHINE_FINDINGS, example};
@@ -128,8 +129,8 @@ fn no_peer_is_examined_below_cluster_version_0_5() {
 #[ignore = "needs strace: `cargo xtask test tools`"]
 fn a_member_with_a_slow_disk_is_named() {
     let mut cluster = Testbed::configure(3, "http", &[]);
-    let delay = "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_exit=400000";
-    cluster.members[2].wrapper = delay.split(' ').map(str::to_owned).collect();
+    let effect = SyscallEffect::DelayAfter(Duration::from_millis(400));
+    cluster.members[2].wrapper = SyscallFault { calls: "fdatasync", effect }.wrapper();
     let cluster = cluster.launch();
     let script = format!("quoratectl put k v; quoratectl --endpoints {} status", cluster.members[0].client_url);
     finds(

@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 
 use crate::bench::fill::StoreFill;
 use crate::bench::rounds::percentiles_ms;
-use crate::chaos::members::channel;
+use crate::members::channel;
 
 pub const TIMEOUT: Duration = Duration::from_secs(900);
 const PREFIX: &str = StoreFill::POD_PREFIX;

@@ -40,7 +40,7 @@ pub struct KwokCluster {
 impl KwokCluster {
     pub async fn start(options: &KwokOptions, setup: &BenchSetup, store: &Path) -> Result<KwokCluster> {
         let (ca, port) = (TempCa::generate(), free_port());
-        let (store, client) = (BenchCluster::with_mutual_tls(setup, store, &ca, "")?, ca.issue("client"));
+        let (store, client) = (BenchCluster::with_mutual_tls(setup, store, &ca, None)?, ca.issue("client"));
         let spawn = |name: &str, command: &mut Command| {
             let log = File::create(setup.dir.join(format!("{name}-{port}.log")))?;
             OwnedProcess::spawn(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))

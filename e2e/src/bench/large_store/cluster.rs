@@ -10,7 +10,7 @@ use quorate_testbed::{LOOPBACK, MemberPorts, TestbedMember, initial_cluster};
 
 use super::writer::count_keys;
 use crate::bench::cluster::{peak_rss_bytes, reset_peak_rss};
-use crate::chaos::members::{channel, status};
+use crate::members::{channel, status};
 use crate::poll::until;
 
 /// A generous timeout for each step, intended only to detect hangs.

@@ -14,7 +14,7 @@ use crate::bench::fill::StoreFill;
 use crate::bench::rounds::percentiles_ms;
 use crate::bench::setup::{BenchSetup, output};
 use crate::bench::table::ResultTable;
-use crate::chaos::members::channel;
+use crate::members::channel;
 
 const CLIENTS: usize = 4;
 const BASELINE: Duration = Duration::from_secs(8);

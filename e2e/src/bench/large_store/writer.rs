@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 
-use crate::chaos::members::channel;
+use crate::members::channel;
 use crate::write_loop::{WriteAttempt, WriteLoop};
 
 const PAUSE: Duration = Duration::from_millis(2);

@@ -15,7 +15,7 @@ use tokio::time::Interval;
 use tonic::Status;
 
 use super::rounds::percentiles_ms;
-use crate::chaos::members::{channel, status};
+use crate::members::{channel, status};
 use call::{CallArgs, KEYS, LoadClient};
 use logins::LoginLoadArgs;
 

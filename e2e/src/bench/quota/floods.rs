@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use super::{BenchUser, QUIET_CLIENTS};
-use crate::bench::admin::Administrator;
+use crate::admin::Administrator;
 use crate::bench::cluster::BenchCluster;
 use crate::bench::fill::StoreFill;
 use crate::bench::load::LoadRound;
@@ -165,7 +165,7 @@ pub(super) async fn run(
     table: &mut ResultTable,
     setup: &BenchSetup,
 ) -> Result<()> {
-    let admin = Administrator::connect(cluster).await?;
+    let admin = cluster.administrator().await?;
     let admin_url = &cluster.members[0].admin_url;
     StoreFill { key: noisy_key, ..StoreFill::pods(NOISY_KEYS, 16) }.write(admin_url).await?;
     StoreFill { key: |number| format!("quiet/list/{number}"), ..StoreFill::pods(LISTED_KEYS, 16) }

@@ -17,13 +17,13 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use super::admin::{Administrator, HIGH_RATES};
 use super::cluster::BenchCluster;
 use super::fill::StoreFill;
 use super::load::{EVEN_CLIENTS, LoadRound};
 use super::rounds::PairedRounds;
 use super::setup::BenchSetup;
 use super::table::ResultTable;
+use crate::admin::{Administrator, HIGH_RATES};
 
 const MEMBERS: u8 = 3;
 const VALUE: &[u8] = &[b'v'; 256];
@@ -124,7 +124,7 @@ pub async fn run(options: &QuotaBenchOptions, setup: &BenchSetup) -> Result<()> 
     let cluster = BenchCluster::start(setup, MEMBERS, &[]).await?;
     let filler = StoreFill { batch_keys: 1, ..StoreFill::pods(FILLER_MIB.try_into()?, 1 << 20) };
     filler.write(cluster.url(0)).await?;
-    let admin = Administrator::connect(&cluster).await?;
+    let admin = cluster.administrator().await?;
     admin.add_users(&["quiet", "noisy"]).await?;
     let (quiet, noisy) = (BenchUser::log_in("quiet", &cluster).await?, BenchUser::log_in("noisy", &cluster).await?);
     let mut table = ResultTable::new("Measurement | With | Without | Ratio");

@@ -6,27 +6,23 @@
 
 mod faults;
 
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{MoveLeaderRequest, StatusResponse};
-use quorate_testbed::LOOPBACK;
-use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 
 use super::OtherServerArgs;
 use super::cluster::BenchCluster;
 use super::load::LoadRound;
-use super::relay::{self, RelayRoute};
+use super::prepare::lead;
 use super::rounds::PairedRounds;
 use super::setup::{BenchSetup, wait_for};
 use super::table::ResultTable;
-use crate::chaos::members::{channel, status};
+use crate::members::status;
 use faults::MachineFault;
 
 /// With the default measurement of 5 s, the figures cover the time around 10 s after the fault began.
@@ -75,28 +71,12 @@ impl FaultSample {
     }
 }
 
-/// Returns the position of the leader and the status of every member.
-async fn leader_and_statuses(cluster: &BenchCluster) -> Result<(usize, Vec<StatusResponse>)> {
-    let mut statuses = Vec::new();
-    for member in &cluster.members {
-        statuses.push(status(&member.client_url).await?);
-    }
-    let leads =
-        |status: &StatusResponse| status.header.as_ref().is_some_and(|header| header.member_id == status.leader);
-    Ok((statuses.iter().position(leads).context("there is no leader")?, statuses))
-}
-
 /// Makes the member at `position` the leader, and returns the term.
 async fn place_leader(cluster: &BenchCluster, position: usize) -> Result<u64> {
+    let endpoints = [0, 1, 2].map(|n| cluster.url((position + n) % 3).to_owned());
     wait_for("leadership to move", async || {
-        let (leader, statuses) = leader_and_statuses(cluster).await?;
-        if leader != position {
-            let target_id = statuses[position].header.as_ref().context("no header")?.member_id;
-            let mut client = MaintenanceClient::new(channel(cluster.url(leader), Duration::from_secs(5)).await?);
-            client.move_leader(MoveLeaderRequest { target_id }).await?;
-        }
-        ensure!(leader == position, "leadership is moving");
-        Ok(statuses[leader].raft_term)
+        lead(&endpoints).await?;
+        Ok(status(&endpoints[0]).await?.raft_term)
     })
     .await
 }
@@ -111,15 +91,9 @@ impl SlowMachineOptions {
 
     async fn sample(&self, setup: &BenchSetup, program: &Path, fault: MachineFault, on: &str) -> Result<FaultSample> {
         let mut cluster = BenchCluster::define(setup, program, 3)?;
-        let (mut listeners, mut routes, mut relaying) = (Vec::new(), Vec::new(), JoinSet::new());
-        for member in cluster.members.iter_mut().filter(|_| fault.needs_relay()) {
-            let listener = TcpListener::bind((LOOPBACK, 0)).await?;
-            let (listen, address) = (listener.local_addr()?, format!("{LOOPBACK}:{}", member.ports.peer));
-            member.peer_url = format!("http://{listen}");
-            routes.push(RelayRoute::new(listen, address.parse()?, 0));
-            listeners.push(listener);
+        for (at, member) in cluster.members.iter_mut().enumerate().filter(|_| fault.needs_relay()) {
+            cluster.relays.insert(at, member, Ipv4Addr::LOCALHOST).await?;
         }
-        relaying.spawn(relay::serve(listeners, routes.clone().into()));
         let cluster = cluster.launch_with_default_timing(&[])?.ready(&[]).await?;
         // The first member has the fault.
         let first_term = place_leader(&cluster, usize::from(on == "follower")).await?;
@@ -129,7 +103,7 @@ impl SlowMachineOptions {
         let loads =
             [self.start_load(&cluster.endpoints(), 8, setup.duration)?, self.start_load(&healthy, 4, setup.duration)?];
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let mut active = fault.begin(&slow, &routes, &setup.dir).await?;
+        let mut active = fault.begin(&slow, &cluster.relays, &setup.dir).await?;
         let [all, others] =
             loads.map(|load| anyhow::Ok(serde_json::from_slice::<LoadRound>(&load.wait_with_output()?.stdout)?));
         // A cluster can be without a leader, so take the highest term of the members that respond.
@@ -145,7 +119,6 @@ impl SlowMachineOptions {
 pub async fn run(options: &SlowMachineOptions, setup: &BenchSetup) -> Result<()> {
     let node = setup.node();
     let programs = [node.as_path(), options.other.program()?];
-    faults::prepare_firewall().await?;
     let mut table = ResultTable::new(&format!(
         "Fault | On | Per second | {0} | Failed | {0} | Elections | {0} | p99 ms of healthy members | {0}",
         options.other.name()

@@ -130,8 +130,7 @@ async fn follower(cluster: &Cluster) -> Result<LostFollower> {
 /// the member.
 async fn cut(cluster: &Cluster, member: &LostFollower, verb: &str) -> Result<()> {
     for side in ["-s", "-d"] {
-        let rule = ["iptables", verb, "FORWARD", side, &member.ip, "-p", "tcp", "--dport", "2380", "-j", "DROP"];
-        cluster.node(&[&["exec", &member.node][..], &rule].concat()).await?;
+        cluster.filter(&member.node, verb, &[side, &member.ip, "-p", "tcp", "--dport", "2380", "-j", "DROP"]).await?;
     }
     Ok(())
 }

@@ -131,7 +131,7 @@ async fn exclude(cluster: &Cluster, name: &str, excluded: &mut BTreeSet<String>)
 
 async fn firewall(cluster: &Cluster, verb: &str, rule: &[&str]) -> Result<()> {
     for node in cluster.nodes().await? {
-        cluster.node(&[&["exec", &node, "iptables", verb, "FORWARD"][..], rule].concat()).await?;
+        cluster.filter(&node, verb, rule).await?;
     }
     Ok(())
 }

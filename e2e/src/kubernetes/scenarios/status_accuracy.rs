@@ -78,29 +78,8 @@ pub async fn unreachable(cluster: &Cluster) -> Result<String> {
     let Some(operator) = running else { bail!("no operator runs") };
     let (node, ip) = (text(operator, "/spec/nodeName"), text(operator, "/status/podIP"));
     let before = pods(cluster).await?;
-    let rule = |action: &'static str| {
-        [
-            "exec",
-            node.as_str(),
-            "iptables",
-            action,
-            "FORWARD",
-            "-s",
-            ip.as_str(),
-            "-p",
-            "tcp",
-            "--dport",
-            "2381",
-            "-j",
-            "DROP",
-        ]
-        .map(str::to_owned)
-    };
-    let filter = async |action: &'static str| {
-        let rule = rule(action);
-        cluster.node(&rule.iter().map(String::as_str).collect::<Vec<_>>()).await
-    };
-    filter("-I").await?;
+    let rule = ["-s", &ip, "-p", "tcp", "--dport", "2381", "-j", "DROP"];
+    cluster.filter(&node, "-I", &rule).await?;
     let outcome = async {
         poll::until("the status to be unknown", STATUS_DEADLINE, POLL, async || {
             let status = cluster.status().await?;
@@ -118,7 +97,7 @@ pub async fn unreachable(cluster: &Cluster) -> Result<String> {
         cluster.nothing_lost().await
     };
     let outcome = outcome.await;
-    filter("-D").await?;
+    cluster.filter(&node, "-D", &rule).await?;
     outcome?;
     poll::until(&format!("{NAME} to be known again"), LIMIT, POLL, async || cluster.ready(3).await).await?;
     Ok("Unknown while cut off".to_owned())

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_testbed::{ShiftedClock, Testbed, TestbedMember, wait_for};
+use quorate_testbed::faults::ShiftedClock;
+use quorate_testbed::{Testbed, TestbedMember, wait_for};
 
 use super::rpc::{RpcCaller, key};
 use super::{INVALID, enable};

@@ -1,7 +1,7 @@
 //! Tests calls between clusters that reach a member without a leader.
 
 use quorate_proto::quorate::v1::TransactionState;
-use quorate_testbed::TcpProxy;
+use quorate_testbed::faults::TcpProxy;
 
 use super::{execute, put, share};
 use crate::common::{Cluster, until};

@@ -4,8 +4,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use quorate_testbed::TempCa;
+use quorate_testbed::faults::TcpProxy;
 use quorate_testbed::s3::{ACCESS_KEY, BUCKET, S3Server, SECRET_KEY};
-use quorate_testbed::{TcpProxy, TempCa};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;

@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use quorate_proto::admin::v1 as admin;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{MoveLeaderRequest, StatusRequest, StatusResponse};
+use quorate_testbed::faults::network;
 use quorate_testbed::{LOOPBACK, MemberPorts, TestbedMember, initial_cluster};
 use rustix::process::Signal;
 use tonic::transport::{Channel, Endpoint};
@@ -51,8 +52,8 @@ pub struct Home {
     pub host: String,
     /// An offset that is added to the usual ports, so that members can share an IP address.
     pub port_offset: u16,
-    /// Network namespace to start in.
-    pub namespace: Option<String>,
+    /// The number of the network namespace to start in.
+    pub namespace: Option<usize>,
 }
 
 impl Home {
@@ -60,12 +61,17 @@ impl Home {
     pub fn on_loopback(data_dir: PathBuf, n: u16, port_offset: u16) -> Home {
         Home { data_dir, host: LOOPBACK.into(), port_offset: port_offset + 10 * n, namespace: None }
     }
+
+    /// The location of member `n` on the bridge that [`network::build`] creates.
+    pub fn on_bridge(dir: &Path, n: usize) -> Home {
+        Home { data_dir: dir.join(format!("m{n}")), host: network::host(n), port_offset: 0, namespace: Some(n) }
+    }
 }
 
 #[derive(Debug)]
 pub struct ChaosMember {
     member: TestbedMember,
-    namespace: Option<String>,
+    namespace: Option<usize>,
 }
 
 impl Deref for ChaosMember {
@@ -168,7 +174,7 @@ impl Members {
         let initial = initial_cluster(self.list.iter().map(Deref::deref));
         let ChaosMember { member, namespace } = &mut self.list[at];
         ensure!(!member.is_started(), "{} is already running", member.name);
-        let enter = namespace.iter().flat_map(|name| ["ip", "netns", "exec", name].map(str::to_owned));
+        let enter = namespace.map(network::wrapper).unwrap_or_default();
         member.wrapper = self.program.prefix.iter().cloned().chain(enter).collect();
         member.program = self.program.path.clone();
         member.serves_admin = self.program.kind == Kind::Quorate;

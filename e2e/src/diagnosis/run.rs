@@ -1,4 +1,4 @@
-//! The machines of one run, the faults that they have, and the writes that the cluster has acknowledged.
+//! The cluster of one run, the faults that it has, and the writes that it has acknowledged.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,22 +8,18 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
-use quorate_testbed::{LOOPBACK, MemberPorts, ShiftedClock, TempCa, TestbedMember, free_port, initial_cluster};
-use tempfile::TempDir;
-use tokio::net::TcpListener;
-use tokio::task::JoinSet;
+use quorate_testbed::faults::ShiftedClock;
+use quorate_testbed::{LOOPBACK, TempCa, initial_cluster};
 use tonic::transport::Channel;
 
 use super::certificates::PeerChains;
 use super::oracle::{self, HEALTH_LIMIT, KnownFault, POLL, PrintedStatus};
-use crate::bench::admin::Administrator;
-use crate::bench::relay::{self, RelayRoute};
-use crate::chaos::members::{admin_status, channel};
-use crate::chaos::rig::Tamper;
+use crate::admin::Administrator;
+use crate::explore::rig::{ExplorerRig, PeerRouting, quoratectl};
+use crate::members::{admin_status, channel};
 use crate::poll;
 
-const FLAGS: [&str; 4] =
-    ["--election-timeout=1500", "--heartbeat-interval=300", "--log-segment-bytes=1048576", "--bcrypt-cost=4"];
+const FLAGS: [&str; 3] = ["--election-timeout=1500", "--heartbeat-interval=300", "--bcrypt-cost=4"];
 
 #[derive(Clone, Copy, Debug)]
 pub struct DiagnosisSetup {
@@ -36,14 +32,10 @@ pub struct DiagnosisSetup {
     pub has_shifted_clocks: bool,
 }
 
-pub struct DiagnosisRig {
+pub struct DiagnosisRun {
     pub setup: DiagnosisSetup,
-    /// Declared before `members`, because a traced process cannot be reaped until its tracer has ended.
-    pub tracer: Option<Tamper>,
-    pub members: Vec<TestbedMember>,
-    pub routes: Vec<RelayRoute>,
+    pub rig: ExplorerRig,
     pub chains: PeerChains,
-    pub clocks: Vec<ShiftedClock>,
     /// The faults that have not been repaired.
     pub faults: Vec<KnownFault>,
     /// A member that has been removed, and whose successor has not been added yet.
@@ -51,71 +43,45 @@ pub struct DiagnosisRig {
     pub rng: fastrand::Rng,
     pub history: Vec<String>,
     pub latencies: Vec<Duration>,
-    pub dir: TempDir,
     client_ca: TempCa,
     client_flags: Vec<String>,
     acknowledged: BTreeSet<Bytes>,
     started: Instant,
-    relay: JoinSet<Result<()>>,
 }
 
-impl DiagnosisRig {
-    pub async fn new(node: &Path, setup: DiagnosisSetup, rng: fastrand::Rng) -> Result<DiagnosisRig> {
-        let dir = tempfile::tempdir()?;
-        let mut rig = DiagnosisRig {
-            setup,
-            tracer: None,
-            members: Vec::new(),
-            routes: Vec::new(),
-            chains: PeerChains::new(dir.path())?,
-            clocks: Vec::new(),
-            faults: Vec::new(),
-            vacancy: None,
-            rng,
-            history: Vec::new(),
-            latencies: Vec::new(),
-            dir,
-            client_ca: TempCa::generate(),
-            client_flags: Vec::new(),
-            acknowledged: BTreeSet::new(),
-            started: Instant::now(),
-            relay: JoinSet::new(),
-        };
-        rig.client_flags.extend(setup.has_login.then(|| format!("--cacert={}", rig.client_ca.ca().display())));
-        let mut listeners = Vec::new();
-        for at in 0..setup.size {
-            let mut member = TestbedMember::new(node, rig.dir.path(), &format!("m{at}"), LOOPBACK, MemberPorts::free());
-            member.peer_url = rig.peer_url(member.ports.peer);
+impl DiagnosisRun {
+    pub async fn new(node: &Path, setup: DiagnosisSetup, rng: fastrand::Rng) -> Result<DiagnosisRun> {
+        let routing = if setup.has_relay { PeerRouting::Relayed } else { PeerRouting::Direct };
+        let mut rig = ExplorerRig::new(node, setup.size, routing).await?;
+        let (chains, client_ca) = (PeerChains::new(rig.dir.path())?, TempCa::generate());
+        for (at, member) in rig.members.iter_mut().enumerate() {
+            if setup.has_peer_tls {
+                member.peer_url = member.peer_url.replace("http:", "https:");
+            }
             if setup.has_login {
                 member.client_url = member.client_url.replace("http:", "https:");
-            }
-            if setup.has_relay {
-                let listener = TcpListener::bind((LOOPBACK, 0)).await?;
-                let listen = listener.local_addr()?;
-                member.peer_url = rig.peer_url(listen.port());
-                rig.routes.push(RelayRoute::new(listen, (listen.ip(), member.ports.peer).into(), 0));
-                listeners.push(listener);
             }
             if setup.has_shifted_clocks {
                 // This runs a compiler, which must not block the task that all runs share.
                 let dir = rig.dir.path().join(format!("clock{at}"));
                 rig.clocks.push(tokio::task::spawn_blocking(move || ShiftedClock::new(&dir)).await?);
             }
-            rig.chains.install(at, None)?;
-            rig.members.push(member);
+            chains.install(at, None)?;
         }
-        rig.relay.spawn(relay::serve(listeners, rig.routes.clone().into()));
-        Ok(rig)
-    }
-
-    fn peer_url(&self, port: u16) -> String {
-        format!("{}://{LOOPBACK}:{port}", if self.setup.has_peer_tls { "https" } else { "http" })
-    }
-
-    /// Gives a member another peer address from its next start.
-    pub fn change_address(&mut self, at: usize) {
-        self.members[at].ports.peer = free_port();
-        self.members[at].peer_url = self.peer_url(self.members[at].ports.peer);
+        Ok(DiagnosisRun {
+            setup,
+            rig,
+            chains,
+            faults: Vec::new(),
+            vacancy: None,
+            rng,
+            history: Vec::new(),
+            latencies: Vec::new(),
+            client_flags: Vec::from_iter(setup.has_login.then(|| format!("--cacert={}", client_ca.ca().display()))),
+            client_ca,
+            acknowledged: BTreeSet::new(),
+            started: Instant::now(),
+        })
     }
 
     pub fn note(&mut self, what: &str) {
@@ -125,11 +91,11 @@ impl DiagnosisRig {
     /// Starts or restarts a member with its usual flags, followed by `extra`.
     pub fn start(&mut self, at: usize, extra: &[&str]) -> Result<()> {
         self.note(&format!("start m{at}"));
-        self.members[at].kill();
+        self.rig.members[at].kill();
         let mut flags: Vec<String> = FLAGS.iter().chain(extra).map(ToString::to_string).collect();
-        flags.push(format!("--listen-peer-urls={}", self.peer_url(self.members[at].ports.peer)));
         flags.extend(self.setup.has_small_quota.then(|| "--quota-backend-bytes=1MiB".to_owned()));
         if self.setup.has_peer_tls {
+            flags.push(format!("--listen-peer-urls=https://{LOOPBACK}:{}", self.rig.members[at].ports.peer));
             flags.extend(self.chains.flags(at));
         }
         if self.setup.has_login {
@@ -139,21 +105,19 @@ impl DiagnosisRig {
                 format!("--key-file={}", server.key.display()),
             ]);
         }
-        let (initial, env) = (initial_cluster(&self.members), self.clocks.get(at).map(ShiftedClock::env));
-        self.members[at].set_flags(&initial, flags);
-        self.members[at].spawn(|command| command.envs(env.unwrap_or_default()))
+        self.rig.start(at, &initial_cluster(&self.rig.members), flags)
     }
 
     /// Connects to a member's admin port, which needs no login.
     pub async fn admin(&self, at: usize) -> Result<Channel> {
-        channel(&self.members[at].admin_url, HEALTH_LIMIT).await
+        channel(&self.rig.members[at].admin_url, HEALTH_LIMIT).await
     }
 
     /// Waits until all members are ready and have raised the cluster version. Returns the leader.
     pub async fn settle(&self) -> Result<usize> {
         poll::until("the members to be ready", HEALTH_LIMIT, POLL / 2, async || {
             let mut leader = None;
-            for (at, member) in self.members.iter().enumerate() {
+            for (at, member) in self.rig.members.iter().enumerate() {
                 let status = admin_status(&member.admin_url).await?;
                 ensure!(status.ready && status.cluster_version.as_str() > "0.1", "m{at}: {}", status.not_ready_reason);
                 leader = leader.or((status.role == "Leader").then_some(at));
@@ -173,22 +137,25 @@ impl DiagnosisRig {
         let is_down =
             |at| [KnownFault::Down(at), KnownFault::DiskLost(at)].iter().any(|fault| self.faults.contains(fault));
         let mut running: Vec<_> =
-            (0..self.setup.size).filter(|at| self.members[*at].is_started() && !is_down(*at)).collect();
+            (0..self.setup.size).filter(|at| self.rig.members[*at].is_started() && !is_down(*at)).collect();
         self.rng.shuffle(&mut running);
         running
     }
 
     pub fn connection(&self, via: usize) -> Vec<String> {
-        [&self.client_flags[..], &[format!("--endpoints={}", self.members[via].client_url)]].concat()
+        [&self.client_flags[..], &[format!("--endpoints={}", self.rig.members[via].client_url)]].concat()
     }
 
     /// Runs quoratectl against a running member, and returns its output.
     pub async fn command(&mut self, command: &str) -> Result<String> {
         let via = self.running()[0];
         let is_admin = command.starts_with("settings");
-        let connection =
-            if is_admin { vec![format!("--endpoints={}", self.members[via].admin_url)] } else { self.connection(via) };
-        let output = oracle::quoratectl(&connection, command).await?;
+        let connection = if is_admin {
+            vec![format!("--endpoints={}", self.rig.members[via].admin_url)]
+        } else {
+            self.connection(via)
+        };
+        let output = quoratectl(&connection, command).await?;
         let error = String::from_utf8_lossy(&output.stderr);
         self.note(&format!("through m{via}: {command}: {} {}", output.status, error.trim()));
         ensure!(output.status.success(), "{command}: {error}");
@@ -198,7 +165,9 @@ impl DiagnosisRig {
     /// Adds and starts the successor of a removed member, if there is one and the cluster accepts it now.
     pub async fn fill_vacancy(&mut self) -> Result<()> {
         let Some(at) = self.vacancy else { return Ok(()) };
-        if let Ok(flags) = self.command(&format!("member add m{at} --peer-urls {}", self.members[at].peer_url)).await {
+        if let Ok(flags) =
+            self.command(&format!("member add m{at} --peer-urls {}", self.rig.members[at].peer_url)).await
+        {
             self.vacancy = None;
             self.start_successor(at, &flags)?;
         }
@@ -207,18 +176,9 @@ impl DiagnosisRig {
 
     /// Starts a member on an empty directory, with the flags that `member add` printed.
     pub fn start_successor(&mut self, at: usize, printed: &str) -> Result<()> {
-        self.erase(at)?;
+        self.rig.replace_directory(at, None)?;
         let is_needed = |flag: &&str| flag.starts_with("--initial-");
         self.start(at, &printed.split_whitespace().filter(is_needed).collect::<Vec<_>>())
-    }
-
-    pub fn erase(&mut self, at: usize) -> Result<()> {
-        self.members[at].kill();
-        let dir = &self.members[at].data_dir;
-        if dir.exists() {
-            std::fs::remove_dir_all(dir)?;
-        }
-        Ok(())
     }
 
     pub async fn put(&self, via: usize, key: Bytes, value: Bytes) -> Result<()> {

@@ -1,6 +1,8 @@
 //! Runs the seeds of an explorer that uses real processes. A seed fixes the explorer's choices, but not the timing of
 //! the processes.
 
+pub mod rig;
+
 use std::ops::Range;
 
 use anyhow::{Result, ensure};

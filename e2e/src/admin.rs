@@ -9,10 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::quorate::v1::quotas_client::QuotasClient;
 use quorate_proto::quorate::v1::{DeleteQuotaRequest, Quota, QuotaAmount, SetQuotaRequest};
-use tonic::transport::{Channel, Endpoint};
-
-use super::cluster::BenchCluster;
-use super::setup::wait_for;
+use tonic::transport::Channel;
 
 /// Rate limits that no load reaches, so that only the cost of checking them is measured.
 pub const HIGH_RATES: [(&str, u64); 2] = [("writes-per-second", 1_000_000), ("write-bytes-per-second", 1 << 30)];
@@ -20,14 +17,6 @@ pub const HIGH_RATES: [(&str, u64); 2] = [("writes-per-second", 1_000_000), ("wr
 pub struct Administrator(pub Channel);
 
 impl Administrator {
-    /// Waits until the cluster version has been raised far enough for quotas, and therefore also for users and
-    /// transactions.
-    pub async fn connect(cluster: &BenchCluster) -> Result<Administrator> {
-        let admin = Administrator(Endpoint::from_shared(cluster.members[0].admin_url.clone())?.connect_lazy());
-        wait_for("cluster version 0.4", async || admin.delete_quota("absent").await).await?;
-        Ok(admin)
-    }
-
     /// Enables authentication. Each user's password is its name, and it may access the keys that start with its name.
     pub async fn add_users(&self, names: &[&str]) -> Result<()> {
         let mut auth = AuthClient::new(self.0.clone());
