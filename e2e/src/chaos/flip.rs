@@ -22,8 +22,8 @@ use crate::poll;
 use crate::writer::read_all;
 
 const ROUNDS: u32 = 50;
-/// The log message of a member that has halted and must be replaced.
-const SILENCED: &str = "this member has halted permanently";
+/// The log messages of a member that has halted, and of one that lacks data which no peer has.
+const REFUSALS: [&str; 2] = ["this member has halted permanently", "no other member could give this member"];
 /// Number of rounds after which the cluster is replaced by a new one. This limits the accumulation of undetected damage
 /// and the length of the client history.
 const ROUNDS_PER_CLUSTER: u32 = 50;
@@ -126,6 +126,9 @@ async fn round(campaign: &mut Campaign, rng: &mut Rng, outcomes: &mut BTreeMap<S
         std::fs::remove_dir_all(&data_dir)?;
         std::fs::rename(&kept, &data_dir)?;
         campaign.members.start(victim)?;
+    } else if campaign.members.list[victim].log_since(log_from).contains("does not vote for 50 s") {
+        // The next round may stop the leader, and then needs this vote.
+        tokio::time::sleep(Duration::from_secs(51)).await;
     }
     Ok(u32::try_from(bits)?)
 }
@@ -156,7 +159,9 @@ async fn verdict(campaign: &mut Campaign, victim: usize, log_from: u64) -> Resul
         }
         // Check the log for a halt, because a halted member does not exit. It keeps running only to report that it must
         // be replaced.
-        if let Some(reason) = member.log_since(log_from).lines().find(|line| line.contains(SILENCED)) {
+        if let Some(reason) =
+            member.log_since(log_from).lines().find(|line| REFUSALS.iter().any(|text| line.contains(text)))
+        {
             eprintln!("      refused: {}", reason.chars().take(220).collect::<String>());
             member.signal(Signal::KILL)?;
             member.ended(END_LIMIT).await?;

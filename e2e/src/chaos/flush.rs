@@ -1,14 +1,14 @@
 //! Injects failing and hanging flushes.
 //!
-//! After a failed flush the disk's state is unknown, so the member must exit immediately without retrying. A flush that
-//! hangs on one member must not delay clients, and a leader must also transfer leadership.
+//! After a failed flush the state of the log is unknown, so the member must exit immediately without retrying. A flush
+//! that hangs on one member must not delay clients, and a leader must also transfer leadership.
 
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quorate_testbed::command::tool;
-use quorate_testbed::faults::SyscallEffect::{DelayBefore, FailOnce};
+use quorate_testbed::faults::SyscallEffect::{DelayBefore, FailAt};
 use quorate_testbed::faults::SyscallFault;
 
 use crate::chaos::{Campaign, ClassResult, Setting};
@@ -64,8 +64,11 @@ async fn fails(campaign: &mut Campaign, victim: usize) -> Result<u32> {
     let trace = campaign.context.dir.join("trace");
     let member = &mut campaign.members.list[victim];
     let log_from = member.log_bytes();
-    // Make the first flush of each thread fail. Only one thread flushes the log, so the log gets exactly one error.
-    let tracer = SyscallFault::flushes(FailOnce("EIO")).attach(member.pid()?, trace).await?;
+    // Only one thread flushes these files, so the log gets exactly one error. The recorded end is left out, because the
+    // member must write it again after a failure.
+    let files = std::fs::read_dir(member.data_dir.join("log"))?.flatten().map(|entry| entry.path());
+    let files = Vec::from_iter(files.filter(|file| !file.ends_with("end")));
+    let tracer = SyscallFault::flushes(FailAt(1, "EIO")).attach_for(member.pid()?, &files, trace).await?;
     let status = member.ended(END_LIMIT).await.context("the member kept running after a failed flush")?;
     let lines = tracer.detach().await?;
     ensure!(!status.success(), "the member exited successfully after a failed flush");
@@ -122,7 +125,7 @@ async fn self_test(dir: &Path) -> Result<()> {
         let started = std::time::Instant::now();
         (tool(&words[0], &words[1..]).await, started.elapsed())
     };
-    let (failed, _) = dd(FailOnce("EIO")).await;
+    let (failed, _) = dd(FailAt(1, "EIO")).await;
     ensure!(
         failed.is_err_and(|e| e.to_string().contains("Input/output error")),
         "the injected flush error had no effect"

@@ -1,12 +1,13 @@
 //! Chooses and injects the faults of a run.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
-use quorate_testbed::faults::{LinkCut, SyscallEffect, SyscallFault};
+use quorate_testbed::faults::{FileDamage, LinkCut, SyscallEffect, SyscallFault};
 use rustix::process::Signal;
 
 use super::certificates::ChainFlaw;
@@ -18,6 +19,8 @@ use crate::poll;
 /// The prefix of the keys that fill the store, which a remedy may delete.
 pub const BALLAST: &str = "ballast/";
 
+const FIRST_SEGMENT: &str = "log/wal-0000000000000001.seg";
+
 /// A pair is injected in this order, so that the faults that need a working cluster come first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Injection {
@@ -25,6 +28,8 @@ pub enum Injection {
     UnknownDomain,
     NoSpaceAlarm,
     CorruptAlarm,
+    DamagedFile,
+    FailingDisk,
     LostDisk,
     Down,
     LostMajority,
@@ -39,7 +44,7 @@ pub enum Injection {
 use Injection::*;
 
 /// The faults with many variants are listed twice.
-pub const INJECTIONS: [Injection; 16] = [
+pub const INJECTIONS: [Injection; 19] = [
     Down,
     CutLink,
     WrongCertificate,
@@ -56,6 +61,9 @@ pub const INJECTIONS: [Injection; 16] = [
     Down,
     CutLink,
     WrongCertificate,
+    DamagedFile,
+    FailingDisk,
+    FailingDisk,
 ];
 
 fn needs_peer_tls(injections: &[Injection]) -> bool {
@@ -69,6 +77,10 @@ pub fn choose(first: Injection, rng: &mut fastrand::Rng) -> Vec<Injection> {
     pair.dedup();
     // The relay recognizes a caller by its first message, which TLS hides.
     let is_possible = !(pair.contains(&CutLink) && needs_peer_tls(&pair));
+    // A run has one tracer, and a member that restarts forgets why a peer has exited.
+    let is_about_files = |one: &Injection| matches!(one, DamagedFile | FailingDisk);
+    let is_apart = |one: &Injection| matches!(one, FullStore | NoSpaceAlarm | CorruptAlarm | Down | ShiftedClock);
+    let is_possible = is_possible && (!pair.iter().any(is_about_files) || pair.iter().any(is_apart));
     if rng.bool() && is_possible { pair } else { vec![first] }
 }
 
@@ -133,6 +145,8 @@ impl DiagnosisRun {
                 self.rig.clocks[at].set_offset_ms(seconds * 1_000);
                 KnownFault::Clock(at)
             }
+            DamagedFile => self.damage_file(victim()?).await?,
+            FailingDisk => return self.fail_calls(victim()?).await,
             SlowDisk => return self.delay_flushes(victim()?).await,
         };
         self.faults.push(fault);
@@ -152,12 +166,16 @@ impl DiagnosisRun {
 
     async fn take_down(&mut self, at: usize) -> Result<KnownFault> {
         let signal = self.pick([Signal::KILL, Signal::TERM, Signal::STOP]);
+        self.end_process(at, signal).await.map(|()| KnownFault::Down(at))
+    }
+
+    async fn end_process(&mut self, at: usize, signal: Signal) -> Result<()> {
         let member = &mut self.rig.members[at];
         member.signal(signal)?;
         if signal != Signal::STOP {
             poll::until("an exit", HEALTH_LIMIT, POLL / 10, async || member.try_ended()?.context("it runs")).await?;
         }
-        Ok(KnownFault::Down(at))
+        Ok(())
     }
 
     fn cut(&mut self, from: usize, to: usize) -> KnownFault {
@@ -190,20 +208,50 @@ impl DiagnosisRun {
         bail!("the store does not become full")
     }
 
+    async fn damage_file(&mut self, at: usize) -> Result<KnownFault> {
+        let (name, damage, fault) = self.pick([
+            ("log/meta", FileDamage::Remove, KnownFault::DamagedLog(at)),
+            ("log", FileDamage::Remove, KnownFault::DamagedLog(at)),
+            (FIRST_SEGMENT, FileDamage::Truncate, KnownFault::DamagedLog(at)),
+            ("registers/registers", FileDamage::Truncate, KnownFault::DamagedRegisters(at)),
+        ]);
+        self.end_process(at, Signal::TERM).await?;
+        damage.apply(&self.rig.members[at].data_dir.join(name))?;
+        self.start(at, &[]).map(|()| fault)
+    }
+
+    /// Makes the calls for one file fail or hang. Each variant affects another thread or step.
+    async fn fail_calls(&mut self, at: usize) -> Result<()> {
+        let (fails, hangs) = (SyscallEffect::Fail("EIO"), SyscallEffect::DelayBefore(Duration::from_secs(1_000)));
+        let (name, calls, effect, fault) = self.pick([
+            ("log/end", "fdatasync", fails, KnownFault::FailingDisk(at)),
+            ("log/end", "fdatasync", hangs, KnownFault::SlowDisk(at)),
+            ("peers", "read", hangs, KnownFault::SlowDisk(at)),
+            ("peers", "read", fails, KnownFault::FailingDisk(at)),
+            ("log", "fstatfs", fails, KnownFault::EndedByDisk(at)),
+        ]);
+        self.start(at, &["--scrub-interval=1"])?;
+        self.settle().await?;
+        self.trace(at, SyscallFault { calls, effect }, &[self.rig.members[at].data_dir.join(name)], fault).await
+    }
+
     async fn delay_flushes(&mut self, at: usize) -> Result<()> {
         // A member that has just been restarted cannot answer until its first flushes have returned.
         let url = &self.rig.members[at].admin_url;
         poll::until("the member to start", HEALTH_LIMIT, POLL, async || admin_status(url).await).await?;
         let delay = SyscallEffect::DelayBefore(self.pick([Duration::from_millis(700), Duration::from_secs(1_000)]));
-        match SyscallFault::flushes(delay).attach(self.rig.members[at].pid()?, self.rig.dir.path().join("trace")).await
-        {
+        self.trace(at, SyscallFault::flushes(delay), &[], KnownFault::SlowDisk(at)).await
+    }
+
+    async fn trace(&mut self, at: usize, calls: SyscallFault, files: &[PathBuf], fault: KnownFault) -> Result<()> {
+        match calls.attach_for(self.rig.members[at].pid()?, files, self.rig.dir.path().join("trace")).await {
             Ok(tracer) => {
                 self.rig.tracer = Some(tracer);
-                self.faults.push(KnownFault::SlowDisk(at));
+                self.faults.push(fault);
             }
             // Many distributions let only root trace a process that is not a child.
             Err(error) if !rustix::process::geteuid().is_root() => {
-                eprintln!("    the slow disk is left out: {error:#}")
+                eprintln!("    {fault:?} is left out: {error:#}")
             }
             Err(error) => return Err(error),
         }

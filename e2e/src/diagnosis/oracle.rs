@@ -28,6 +28,12 @@ pub enum KnownFault {
     ExpiringCertificate(usize),
     Moved(usize),
     SlowDisk(usize),
+    /// Calls to the disk fail, but the member keeps running.
+    FailingDisk(usize),
+    /// A failed call has ended the member's process.
+    EndedByDisk(usize),
+    DamagedLog(usize),
+    DamagedRegisters(usize),
     VolumeFull(usize),
     Clock(usize),
     StoreFull,
@@ -37,6 +43,11 @@ pub enum KnownFault {
 }
 
 impl KnownFault {
+    /// The faults of the member `at` that only its replacement repairs.
+    pub fn losses_of(at: usize) -> [KnownFault; 3] {
+        [KnownFault::DiskLost(at), KnownFault::DamagedLog(at), KnownFault::DamagedRegisters(at)]
+    }
+
     fn is_named_by(self, finding: &PrintedFinding) -> bool {
         let (reasons, member): (&[&str], _) = match self {
             KnownFault::Link(a, b) => {
@@ -48,6 +59,9 @@ impl KnownFault {
             KnownFault::ExpiringCertificate(at) => (&["CertificateExpiring"], Some(at)),
             KnownFault::Moved(at) => (&["PeerUrlMismatch"], Some(at)),
             KnownFault::SlowDisk(at) => (&["DiskStalled", "MemberSlow"], Some(at)),
+            KnownFault::FailingDisk(at) | KnownFault::EndedByDisk(at) => (&["DiskError"], Some(at)),
+            KnownFault::DamagedLog(at) => (&["MemberFailed"], Some(at)),
+            KnownFault::DamagedRegisters(at) => (&["RegistersLost"], Some(at)),
             KnownFault::VolumeFull(at) => (&["DiskFull", "DiskNearlyFull", "CheckpointFailed"], Some(at)),
             KnownFault::Clock(at) => (&["ClockSkew"], Some(at)),
             KnownFault::StoreFull => (&["StoreFull", "StoreNearlyFull"], None),
@@ -159,7 +173,10 @@ impl PrintedStatus {
     pub fn check_harmless(&self, faults: &[KnownFault]) -> Result<()> {
         for found in &self.findings {
             let remedy = found.remedy_with_data_intact().to_lowercase();
-            let has_bad_disk = |fault: &KnownFault| matches!(fault, KnownFault::DiskLost(at) | KnownFault::SlowDisk(at) if found.is_about(*at));
+            let has_bad_disk = |fault: &KnownFault| {
+                use KnownFault::{DamagedLog, DamagedRegisters, DiskLost, SlowDisk};
+                matches!(fault, DiskLost(at) | SlowDisk(at) | DamagedLog(at) | DamagedRegisters(at) if found.is_about(*at))
+            };
             let removes = advises_removal(&remedy) && !faults.iter().any(has_bad_disk);
             let deletes =
                 DELETIONS.iter().any(|words| remedy.contains(words)) && !faults.contains(&KnownFault::StoreFull);

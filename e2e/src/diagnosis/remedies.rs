@@ -25,7 +25,9 @@ impl DiagnosisRun {
         let remedy = finding.remedy_with_data_intact();
         for at in machines {
             self.service_machine(at, &remedy.replace("the cause", &finding.message))?;
-            if self.faults.contains(&KnownFault::DiskLost(at)) && advises_removal(&finding.remedy) {
+            if self.faults.iter().any(|fault| KnownFault::losses_of(at).contains(fault))
+                && advises_removal(&finding.remedy)
+            {
                 self.remove(at, &finding.remedy).await;
             }
         }
@@ -60,8 +62,13 @@ impl DiagnosisRun {
         if says(&["clock", "clocks", "NTP"]) && self.clear(KnownFault::Clock(at)) {
             self.rig.clocks[at].set_offset_ms(0);
         }
-        if says(&["disk", "volume", "flush", "flushes"]) && self.clear(KnownFault::SlowDisk(at)) {
+        if says(&["disk", "volume", "flush", "flushes"])
+            && (self.clear(KnownFault::SlowDisk(at)) || self.clear(KnownFault::FailingDisk(at)))
+        {
             self.rig.tracer = None;
+        }
+        if says(&["disk"]) && says(&["start"]) && self.clear(KnownFault::EndedByDisk(at)) {
+            self.start(at, &[])?;
         }
         Ok(())
     }
@@ -70,7 +77,7 @@ impl DiagnosisRun {
         let printed = quoted_commands(remedy).find(|command| command.starts_with("member remove "));
         let command = printed.unwrap_or("member remove MEMBER").replace("MEMBER", &format!("m{at}"));
         if self.command(&command).await.is_ok() {
-            self.clear(KnownFault::DiskLost(at));
+            self.faults.retain(|fault| !KnownFault::losses_of(at).contains(fault));
             self.rig.members[at].kill();
             self.vacancy = Some(at);
         }

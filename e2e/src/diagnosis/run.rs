@@ -134,8 +134,11 @@ impl DiagnosisRun {
 
     /// The members that a person could ask, in random order.
     pub fn running(&mut self) -> Vec<usize> {
-        let is_down =
-            |at| [KnownFault::Down(at), KnownFault::DiskLost(at)].iter().any(|fault| self.faults.contains(fault));
+        let is_down = |at| {
+            [KnownFault::Down(at), KnownFault::DiskLost(at), KnownFault::EndedByDisk(at), KnownFault::DamagedLog(at)]
+                .iter()
+                .any(|fault| self.faults.contains(fault))
+        };
         let mut running: Vec<_> =
             (0..self.setup.size).filter(|at| self.rig.members[*at].is_started() && !is_down(*at)).collect();
         self.rng.shuffle(&mut running);

@@ -12,6 +12,7 @@ mod consistency_check;
 mod corruption;
 mod damage;
 mod disk;
+mod disk_sweep;
 mod ecosystem;
 mod etcdutl;
 mod fencing;

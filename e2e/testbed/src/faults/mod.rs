@@ -5,6 +5,7 @@
 
 mod cgroup;
 mod delay;
+mod files;
 mod links;
 pub mod network;
 mod proxy;
@@ -14,6 +15,7 @@ mod syscalls;
 pub mod volume;
 
 pub use cgroup::LimitedCgroup;
+pub use files::FileDamage;
 pub use links::LinkCut;
 pub use proxy::{Breakpoint, PausedConnection, TcpProxy};
 pub use relays::PeerRelays;

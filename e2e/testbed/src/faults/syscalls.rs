@@ -12,8 +12,12 @@ use crate::command::TOOL_LIMIT;
 
 #[derive(Clone, Copy, Debug)]
 pub enum SyscallEffect {
-    /// The first call of each thread fails with this error, such as `EIO`.
-    FailOnce(&'static str),
+    /// Every call fails with this error, such as `EIO`.
+    Fail(&'static str),
+    /// The call with this number fails in each thread. The first call has the number 1.
+    FailAt(u32, &'static str),
+    /// The process is killed when a thread makes the call with this number.
+    KillAt(u32),
     DelayBefore(Duration),
     DelayAfter(Duration),
     /// The call reports success without being executed.
@@ -34,7 +38,9 @@ impl SyscallFault {
 
     fn injection(self) -> String {
         let effect = match self.effect {
-            SyscallEffect::FailOnce(error) => format!("error={error}:when=1"),
+            SyscallEffect::Fail(error) => format!("error={error}"),
+            SyscallEffect::FailAt(nth, error) => format!("error={error}:when={nth}"),
+            SyscallEffect::KillAt(nth) => format!("signal=KILL:when={nth}"),
             SyscallEffect::DelayBefore(delay) => format!("delay_enter={}", delay.as_micros()),
             SyscallEffect::DelayAfter(delay) => format!("delay_exit={}", delay.as_micros()),
             SyscallEffect::Skip => "retval=0".to_owned(),
@@ -52,10 +58,18 @@ impl SyscallFault {
 
     /// Gives a running process the fault, and records the affected calls in the file `trace`.
     pub async fn attach(self, pid: u32, trace: PathBuf) -> Result<SyscallTracer> {
+        self.attach_for(pid, &[], trace).await
+    }
+
+    /// Like [`SyscallFault::attach`], but affects only the calls for these files, unless the list is empty.
+    pub async fn attach_for(self, pid: u32, files: &[PathBuf], trace: PathBuf) -> Result<SyscallTracer> {
         let _ = std::fs::remove_file(&trace);
         let mut command = Command::new("strace");
         command.args(["-f", "-ttt", "-e", &format!("trace={}", self.calls), "-e", &self.injection(), "-o"]);
         command.arg(&trace).args(["-p", &pid.to_string()]);
+        for file in files {
+            command.arg("-P").arg(file);
+        }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().context("cannot start strace: is it installed?")?;
         let mut stderr = child.stderr.take().context("the stderr of strace is not piped")?;

@@ -250,7 +250,13 @@ impl Cluster {
         self.spawn(at, state, &shell, |command| command.stdout(Stdio::null()).stderr(log));
     }
 
-    fn spawn(&mut self, at: usize, state: &str, wrapper: &[&str], adjust: impl FnOnce(&mut Command) -> &mut Command) {
+    pub fn spawn(
+        &mut self,
+        at: usize,
+        state: &str,
+        wrapper: &[&str],
+        adjust: impl FnOnce(&mut Command) -> &mut Command,
+    ) {
         let initial = initial_cluster(self.members.iter().map(Deref::deref));
         let flags = [
             format!("--initial-cluster-state={state}"),
