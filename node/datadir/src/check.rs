@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 use quorate_log::{DiskDirectory, LogError, Scrub, Scrubbed, is_shortage};
 use quorate_register::{RegisterError, verify_registers};
 
+use crate::ends::RENEW_EVERY;
 use crate::files::MemberFiles;
 use crate::layout::{LOG, REGISTERS};
 
@@ -34,8 +35,8 @@ impl DirectoryDamage {
 type Pace<'a> = &'a mut dyn FnMut(u64) -> ControlFlow<()>;
 
 impl MemberFiles {
-    /// Like [`MemberFiles::check_log`], for the small files, the registers and the checkpoint.
-    pub fn check_other_files(&self, damage: &mut DirectoryDamage, pace: Pace<'_>) -> ControlFlow<()> {
+    /// Like [`MemberFiles::check_log`], for the small files and the registers.
+    pub fn check_small_files_and_registers(&self, damage: &mut DirectoryDamage, pace: Pace<'_>) -> ControlFlow<()> {
         if self.is_gone() {
             return ControlFlow::Break(());
         }
@@ -50,7 +51,11 @@ impl MemberFiles {
         }
         self.ends.log.distrust_record();
         self.ends.registers.distrust_record();
-        self.check_registers(damage, pace)?;
+        self.check_registers(damage, pace)
+    }
+
+    /// Like [`MemberFiles::check_log`], for the checkpoint.
+    pub fn check_checkpoint(&self, damage: &mut DirectoryDamage, pace: Pace<'_>) -> ControlFlow<()> {
         let flow = self.snapshots.scrub(pace).unwrap_or_else(|error| {
             damage.failures.push(format!("{error:#}"));
             ControlFlow::Continue(())
@@ -85,7 +90,12 @@ impl MemberFiles {
             let disk = DiskDirectory::read_only(&self.dir.join(REGISTERS))?;
             verify_registers(disk, self.register_owner(0), end, &mut *pace)
         };
-        match verify().or_else(|_| verify()) {
+        let verified = verify().or_else(|_| {
+            // The member may have just compacted the file, and not yet published its new end.
+            self.dir.volume().pause(RENEW_EVERY);
+            verify()
+        });
+        match verified {
             Ok(flow) => return flow,
             Err(RegisterError::Io(error)) if is_shortage(&error) => {
                 damage.failures.push(format!("cannot check the register file: {error}"));

@@ -40,7 +40,7 @@ impl SmallFile {
     pub fn read(&self) -> io::Result<Option<Vec<u8>>> {
         let mut contents = self.contents();
         let found = match self.path.read().or_else(|_| self.path.read()) {
-            Err(error) if is_damage(&error) => self.path.is_present()?.then(Vec::new),
+            Err(error) if is_damage(&error) => return Ok(self.path.is_present()?.then(Vec::new)),
             read => unless_absent(read)?,
         };
         if contents.is_none() {

@@ -220,7 +220,9 @@ impl IntactDirectory {
             tracing::warn!(index = meta.index, "rebuilt a damaged or missing checkpoint from the log");
         }
         let (mut log, mut recovered) = log.open().context(cannot_open(&files.dir))?;
-        if let Some((meta, _)) = &state {
+        if let Some((meta, machine)) = &state {
+            // No later entry may raise the version again. A failure is not fatal, because the checkpoint has it too.
+            let _ = versions::raise(&files.small.cluster_version, machine.cluster_version());
             log.adopt_checkpoint(&mut recovered, meta).map_err(mark_if_permanent)?;
         }
         OpenedDirectory { files: Arc::new(files), log, recovered, state }.ready(boot_nonce)

@@ -14,6 +14,11 @@ pub fn keep(file: &SmallFile, agreed: ClusterVersion) -> io::Result<()> {
     file.write(checked_line(&agreed.to_string()).as_bytes())
 }
 
+/// Like [`keep`], unless the file already has that version or a later one.
+pub(crate) fn raise(file: &SmallFile, agreed: ClusterVersion) -> io::Result<()> {
+    if kept(file)?.unwrap_or_default() < agreed { keep(file, agreed) } else { Ok(()) }
+}
+
 /// Reads the stored cluster version. A damaged file is ignored, because the log has the same information.
 pub fn kept(file: &SmallFile) -> io::Result<Option<ClusterVersion>> {
     let Some(text) = file.read()? else { return Ok(None) };

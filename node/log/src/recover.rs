@@ -183,7 +183,14 @@ pub(crate) fn read_meta<D: Disk>(disk: &mut D) -> Result<Meta, LogError> {
         return Err(corrupt(META_NAME, len_bytes, format!("its length should be {META_BYTES}")));
     }
     let mut bytes = vec![0u8; META_BYTES];
-    disk.read_at(file, 0, &mut bytes).map_err(failed("reading", META_NAME))?;
+    if let Err(error) = disk.read_at(file, 0, &mut bytes) {
+        // A bad sector costs only the slot that contains it.
+        let slots = bytes.chunks_mut(BLOCK_BYTES).zip([0, BLOCK_BYTES as u64]);
+        let read = slots.map(|(slot, at)| disk.read_at(file, at, slot).inspect_err(|_| slot.fill(0)));
+        if read.flatten().count() == 0 {
+            return Err(failed("reading", META_NAME)(error));
+        }
+    }
     let other = bytes.chunks(BLOCK_BYTES).find_map(MetaSlot::other_version);
     if let Some(found) = other {
         return Err(LogError::Format { file: META_NAME.to_owned(), found, wanted: FORMAT_VERSION });
@@ -325,6 +332,10 @@ impl Walk {
             let offset_bytes = self.tail.offset_bytes;
             let bad = |what: String| corrupt(&self.name, offset_bytes, what);
             let body_bytes = body.len();
+            if self.first && header.seq == self.tail.header.first_seq && replay.recorded.position < header.seq {
+                // The recorded batch was in an earlier segment, whose last batch this header describes.
+                replay.last_index_min = replay.recorded.last_index.min(header.held_before.last_index);
+            }
             for record in decode_records(body).map_err(bad)? {
                 replay.take(record, header.seq).map_err(bad)?;
             }

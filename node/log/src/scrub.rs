@@ -163,13 +163,14 @@ impl ScrubPosition {
     /// Reads one header or part of a body, and returns the number of bytes read. Returns `None` after the last batch.
     fn read_on<D: Disk>(&mut self, disk: &mut D, name: &str) -> Result<Option<u64>, LogError> {
         let Some((header, crc, done_bytes, body_crc)) = self.body.take() else {
-            if self.offset_bytes + HEADER_BYTES as u64 > self.len_bytes || self.last_seq == Some(self.seq) {
+            if self.offset_bytes + HEADER_BYTES as u64 > self.len_bytes {
                 return Ok(None);
             }
-            let mut block = [0u8; HEADER_BYTES];
+            // A start must also be able to read the block after the last batch.
+            let mut block = vec![0u8; BLOCK_BYTES.min((self.len_bytes - self.offset_bytes) as usize)];
             disk.read_at(self.file, self.offset_bytes, &mut block).map_err(failed("reading", name))?;
             let Some((header, crc)) = BatchHeader::decode(&block, &self.header) else { return Ok(None) };
-            if header.seq != self.seq + 1 || header.chain != self.chain {
+            if header.seq != self.seq + 1 || header.chain != self.chain || self.last_seq == Some(self.seq) {
                 return Ok(None);
             }
             self.body = Some((header, crc, 0, 0));

@@ -126,7 +126,7 @@ impl<D: Disk> LogThread<'_, D> {
             let batch = std::mem::replace(&mut pending, later);
             let upto = batch.last().expect("the driver never submits an empty batch").0;
             if !self.append(&batch)? || !self.shared.files.ends.log.publish(self.log.durable_end()) {
-                return Ok(());
+                return self.log.seal_tail();
             }
             inbox.post(MemberInput::Written { upto });
             // Do this work after acknowledging the batch, so that it can delay only the next batch.

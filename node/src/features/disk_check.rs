@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_datadir::check::DirectoryDamage;
+use quorate_datadir::checkpoints::Chain;
 use quorate_datadir::layout::LOG;
 use quorate_log::{DiskDirectory, META_NAME, Options, Repair, RepairNote, RepairStatus, segment_id_of};
 use quorate_process::locked;
@@ -110,18 +111,20 @@ impl DiskCheck {
                 damage = self.check_log(speed)?;
             }
         }
-        self.shared.files.check_other_files(&mut damage, &mut |bytes| self.pace(bytes, speed))?;
-        damage.failures.iter().for_each(|why| tracing::warn!("the check of the data directory is incomplete: {why}"));
-        let (health, was_intact) = (&self.shared.disk, was_log_intact && damage.is_empty());
+        let (files, health) = (&self.shared.files, &self.shared.disk);
+        files.check_small_files_and_registers(&mut damage, &mut |bytes| self.pace(bytes, speed))?;
+        let was_intact = was_log_intact && damage.is_empty();
         health.note_other_damage(&damage);
-        if let Some(what) = damage.registers.take() {
+        if let Some(what) = &damage.registers {
             tracing::error!("{what}; writing it again from memory");
-            if self.registers.rewrite_file() {
-                health.note_other_damage(&damage);
-            }
+            damage.registers.take_if(|_| self.registers.rewrite_file());
+            health.note_other_damage(&damage);
         }
+        files.check_checkpoint(&mut damage, &mut |bytes| self.pace(bytes, speed))?;
+        damage.failures.iter().for_each(|why| tracing::warn!("the check of the data directory is incomplete: {why}"));
+        health.note_other_damage(&damage);
         health.scrub_passes.fetch_add(u64::from(damage.failures.is_empty()), Ordering::Relaxed);
-        ControlFlow::Continue(was_intact)
+        ControlFlow::Continue(was_intact && damage.is_empty())
     }
 
     fn check_log(&self, speed: CheckSpeed) -> ControlFlow<(), DirectoryDamage> {
@@ -223,6 +226,17 @@ impl DiskCheck {
         let others = config.members.iter().filter(|(id, _)| **id != self.local.hello.member);
         others.flat_map(|(_, info)| info.peer_urls.clone()).collect()
     }
+}
+
+/// Returns the checkpoint for a peer that has lost its own. A diverged member gives none, because its state could then
+/// become that of a majority.
+pub(crate) fn checkpoint_for_peer(shared: &Shared) -> Option<Chain> {
+    let (overview, chain) = (shared.state.overview(), shared.files.snapshots.newest());
+    // The peer asks again if this one is too old for its log.
+    if chain.as_ref().map_or(0, |chain| chain.meta.index) < overview.applied_index() {
+        shared.checkpoints.request();
+    }
+    chain.filter(|_| !overview.catalog().is_quarantined(shared.identity.member_id.0))
 }
 
 pub(crate) fn log_repairs(rewritten: &[RepairNote]) {

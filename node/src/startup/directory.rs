@@ -49,10 +49,12 @@ impl DirectoryOpener<'_> {
         interrupts: &mut Interrupts,
     ) -> Result<Option<(OpenedDirectory, Membership)>> {
         let (args, (fault, fault_text)) = (self.args, watch::channel(String::new()));
-        let _faults = api::FaultAdmin::serve(&args.name, &fault_text, &listeners.api.admin, &self.tls.admin)?;
+        let (lost, lost_text) = watch::channel(String::new());
+        let repair = StartRepair { args, peer_tls: &self.tls.peer, fault: &fault, lost: &lost };
+        let _faults = api::FaultAdmin::serve(&args.name, &lost_text, &listeners.api.admin, &self.tls.admin)?;
         let damaged = DamagedMember::new(args.dir(), &self.tls.peer, fault_text);
         // Let a stop signal interrupt this, because the checkpoint may be gigabytes or the disk may hang.
-        let halt = match interrupts.unless_stopped(self.open(listeners, &damaged, &fault)).await {
+        let halt = match interrupts.unless_stopped(self.open(listeners, &damaged, &repair)).await {
             Err(error) if error.is::<PermanentLoss>() => HaltRecord::new(format!("{error:#}")),
             Err(error) => {
                 // The data of such a member is outdated, so it has nothing to give to its peers.
@@ -63,7 +65,8 @@ impl DirectoryOpener<'_> {
         };
         let remedy = remedies::replace(args);
         tracing::error!("{halt}. {remedy}");
-        fault.send_replace(format!("{}. {remedy}", halt.why));
+        lost.send_replace(format!("{}. {remedy}", halt.why));
+        fault.send_replace(halt.why);
         // Close the ports that nothing will serve, so that clients turn to another member at once, and probes do not hang.
         listeners.api.client.clear();
         listeners.api.metrics.clear();
@@ -75,16 +78,16 @@ impl DirectoryOpener<'_> {
         &self,
         listeners: &AllListeners,
         damaged: &DamagedMember<'_>,
-        fault: &watch::Sender<String>,
+        repair: &StartRepair<'_>,
     ) -> Result<(OpenedDirectory, Membership)> {
         let (args, options) = (self.args, self.args.log_options(self.boot_nonce));
-        let (repair, mut repairs) = (StartRepair { args, peer_tls: &self.tls.peer, fault }, 0);
+        let (fault, mut repairs) = (repair.fault, 0);
         loop {
             let dir = args.dir();
             match spawn_blocking(move || start::examine(&dir, options)).await?? {
                 DirectoryState::New => {
                     self.options.authenticator.check_flags(Machine::new().catalog().auth())?;
-                    return bootstrap::create(args, &self.tls.peer, options, fault).await;
+                    return bootstrap::create(args, &self.tls.peer, options, repair.lost).await;
                 }
                 DirectoryState::Intact(intact) => {
                     self.check_flags(&intact).await?;
@@ -109,6 +112,7 @@ impl DirectoryOpener<'_> {
                 }
             }
             fault.send_replace(String::new());
+            repair.lost.send_replace(String::new());
             repairs += 1;
         }
     }

@@ -48,7 +48,7 @@ use crate::engine::leader_watch::LeaderWatch;
 use crate::engine::stages::StageTimes;
 use crate::engine::status::KeyChanges;
 use crate::engine::waiters::Waiters;
-use crate::features::disk_check::DiskCheck;
+use crate::features::disk_check::{DiskCheck, checkpoint_for_peer};
 use crate::features::leases::LeaseService;
 use crate::features::load::LoadService;
 use crate::features::publish::publish;
@@ -359,6 +359,10 @@ impl Origin<'_> {
             runtime: runtime.clone(),
             repairing: Mutex::default(),
         });
+        local
+            .handlers
+            .checkpoints
+            .set(handle.shared.clone(), |shared, ()| std::future::ready(checkpoint_for_peer(&shared)));
         let (periodic, interval) = (check.clone(), Duration::from_secs(self.args.scrub_interval));
         if !interval.is_zero() {
             spawn("scrub", move || periodic.run(interval))?;

@@ -31,8 +31,10 @@ const NO_ENTRIES: &str = "no other member could give this member a copy of its d
 pub(super) struct StartRepair<'a> {
     pub args: &'a Args,
     pub peer_tls: &'a ListenerGroup,
-    /// Receives the reason why the member cannot start.
+    /// Receives the reason why the member cannot start, for its peers.
     pub fault: &'a watch::Sender<String>,
+    /// Receives that reason and its remedy for the operator, which takes it for a permanent loss.
+    pub lost: &'a watch::Sender<String>,
 }
 
 impl StartRepair<'_> {
@@ -65,7 +67,7 @@ impl StartRepair<'_> {
                     let is_over = || urls.is_empty() || (checkpoint.is_some() && began.elapsed() >= REPORT_AFTER);
                     let mut has_more = transport::offer_entries(repair, &wanted, &urls, self.peer_tls, &hello).await;
                     while !has_more && !is_over() {
-                        self.pause(began, &format!("{NO_ENTRIES}: {found}")).await;
+                        self.pause(began, &urls, &format!("{NO_ENTRIES}: {found}")).await;
                         has_more = transport::offer_entries(repair, &wanted, &urls, self.peer_tls, &hello).await;
                     }
                     if has_more {
@@ -101,18 +103,24 @@ impl StartRepair<'_> {
                     Err(error) => tracing::info!("no checkpoint from {url}: {error:#}"),
                 }
             }
-            self.pause(began, &format!("no other member could give this member a checkpoint: {:#}", lost.error)).await;
+            self.pause(began, &urls, &format!("no other member could give this member a checkpoint: {:#}", lost.error))
+                .await;
         }
     }
 
     /// Waits for the next round, and reports the fault once the first rounds have failed.
-    async fn pause(&self, began: Instant, why: &str) {
+    async fn pause(&self, began: Instant, urls: &[String], why: &str) {
         let is_late = began.elapsed() >= REPORT_AFTER;
-        if is_late && self.fault.borrow().is_empty() {
-            let text =
-                format!("{why}. It keeps asking, so first start any stopped members. {}", remedies::replace(self.args));
-            tracing::error!("{text}");
-            self.fault.send_replace(text);
+        let text =
+            || format!("{why}. It keeps asking, so first start any stopped members. {}", remedies::replace(self.args));
+        if is_late && self.fault.send_replace(why.to_owned()).is_empty() {
+            tracing::error!("{}", text());
+        }
+        // Without a quorum, a member that has not started yet may still bring the missing data.
+        let hello = Hello::anonymous(ConnectionPurpose::Members, bootstrap::token_hash(self.args));
+        if is_late && self.lost.borrow().is_empty() && transport::ask_members(urls, self.peer_tls, &hello).await.is_ok()
+        {
+            self.lost.send_replace(text());
         }
         tokio::time::sleep(if is_late { LATER_ROUND_PAUSE } else { ROUND_PAUSE }).await;
     }

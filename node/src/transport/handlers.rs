@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use quorate_datadir::checkpoints::Chain;
 use quorate_member::restore_agreement::RestoreReply;
 use quorate_register::{EpochRequest, Reply};
 use quorate_state::request::holds::HoldUpdate;
@@ -26,6 +27,8 @@ pub(crate) struct PeerHandlers {
     pub state: PeerHandler<u32, Bytes>,
     /// Answers a member that starts from the output of etcdutl.
     pub restores: PeerHandler<RestoreCall, RestoreReply>,
+    /// Returns the checkpoint for a member that has lost its own, if this member can give one.
+    pub checkpoints: PeerHandler<(), Option<Chain>>,
 }
 
 type Callback<Q, A> = Box<dyn Fn(Q) -> BoxFuture<'static, A> + Send + Sync>;

@@ -104,7 +104,7 @@ pub(super) async fn answer(stream: &mut Stream, local: &Local, hello: &Hello) ->
         let (first, last) = match read_frame(stream).await? {
             Frame::EntriesRequest { first, last } => (first, last),
             Frame::SnapshotFrom { .. } => {
-                let chain = local.snapshots.newest().context("there is no checkpoint to send yet")?;
+                let chain = local.handlers.checkpoints.get()?(()).await.context("there is no checkpoint to send")?;
                 return snapshots::send_chain(stream, local, chain.meta.term, &chain, &mut 0).await;
             }
             Frame::Welcome { refusal: Some(exit) } => {

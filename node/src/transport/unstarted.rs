@@ -1,17 +1,17 @@
 //! Serves the peer port of a member that has not started: one that is restoring its data, or whose data is damaged.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use futures::future::select_all;
 use futures::{StreamExt, stream};
 use quorate_datadir::layout::LOG;
-use quorate_log::{DirectoryOwner, DiskDirectory, DiskPath, salvage_log};
+use quorate_log::{DiskDirectory, DiskPath, salvage_log};
 use quorate_raft::types::{Entry, Index, LogPosition};
 use tokio::net::TcpListener;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{Mutex, watch};
 
 use super::frame::{ConnectionPurpose, Frame, Hello};
 use super::link::{read_small_frame, write_frame};
@@ -62,9 +62,6 @@ pub(super) async fn accept_all(
     std::future::pending().await
 }
 
-/// The owner of a damaged log, and its entries that are still readable.
-type ReadableLog = (DirectoryOwner, BTreeMap<Index, Entry>);
-
 /// A member whose data directory is damaged. It gives its readable entries to other damaged members, and tells running
 /// members why it cannot start.
 pub(crate) struct DamagedMember<'a> {
@@ -72,7 +69,8 @@ pub(crate) struct DamagedMember<'a> {
     peer_tls: &'a ListenerGroup,
     /// Empty while a repair is still likely to succeed.
     fault_text: watch::Receiver<String>,
-    log: OnceCell<ReadableLog>,
+    /// Held while the log is read, so that only one copy of it is in memory.
+    reading: Mutex<()>,
 }
 
 impl<'a> DamagedMember<'a> {
@@ -81,7 +79,7 @@ impl<'a> DamagedMember<'a> {
         peer_tls: &'a ListenerGroup,
         fault_text: watch::Receiver<String>,
     ) -> DamagedMember<'a> {
-        DamagedMember { data_dir, peer_tls, fault_text, log: OnceCell::new() }
+        DamagedMember { data_dir, peer_tls, fault_text, reading: Mutex::new(()) }
     }
 
     /// Serves the peer port until `work` ends.
@@ -94,32 +92,29 @@ impl<'a> DamagedMember<'a> {
 
     async fn answer(&self, mut stream: Stream, hello: &Hello) -> Result<()> {
         if hello.purpose != ConnectionPurpose::Repair {
-            // The later sentences are the remedy, which the peers choose by what they know of the quorum.
-            let why = self.fault_text.borrow().split(". ").next().unwrap_or_default().to_owned();
+            let why = self.fault_text.borrow().clone();
             ensure!(!why.is_empty(), "this member is still repairing its data");
             return write_frame(&mut stream, &Frame::Welcome { refusal: Some(format!("{CANNOT_START}{why}").into()) })
                 .await;
         }
-        let dir = self.data_dir.join(LOG);
-        let read = async move || tokio::task::spawn_blocking(move || read_log(&dir)).await?;
-        let (owner, entries) = self.log.get_or_try_init(read).await?;
-        ensure!(
-            (hello.cluster_id, hello.incarnation) == (owner.cluster_id, owner.incarnation),
-            "the caller belongs to another cluster"
-        );
         write_frame(&mut stream, &Frame::Welcome { refusal: None }).await?;
         loop {
             let Frame::EntriesRequest { first, last } = read_small_frame(&mut stream).await? else {
                 bail!("a damaged member can give only log entries")
             };
-            let held = entries.range(first..).map(|(_, entry)| entry).take_while(|entry| entry.index <= last);
-            write_frame(&mut stream, &Frame::Entries(fitting_answer(held))).await?;
+            let (reading, dir, hello) = (self.reading.lock().await, self.data_dir.join(LOG), hello.clone());
+            let entries = tokio::task::spawn_blocking(move || read_entries(&dir, &hello, first..=last)).await??;
+            drop(reading);
+            write_frame(&mut stream, &Frame::Entries(entries)).await?;
         }
     }
 }
 
-fn read_log(dir: &DiskPath) -> Result<ReadableLog> {
+/// Reads what is left of a range of entries in a damaged log.
+fn read_entries(dir: &DiskPath, caller: &Hello, range: RangeInclusive<Index>) -> Result<Vec<Entry>> {
     let read = salvage_log(&mut DiskDirectory::read_only(dir)?, LogPosition::default())?;
-    let entries = read.log.entries.into_iter().chain(read.loss.into_iter().flat_map(|loss| loss.readable));
-    Ok((read.owner, entries.map(|entry| (entry.index, entry)).collect()))
+    let is_peer = (caller.cluster_id, caller.incarnation) == (read.owner.cluster_id, read.owner.incarnation);
+    ensure!(is_peer, "the caller belongs to another cluster");
+    let entries = read.log.entries.iter().chain(read.loss.iter().flat_map(|loss| &loss.readable));
+    Ok(fitting_answer(entries.filter(|entry| range.contains(&entry.index))))
 }

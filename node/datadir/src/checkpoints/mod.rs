@@ -246,6 +246,8 @@ impl Snapshots {
     /// Removes unfinished files and older checkpoint chains. Call this once the member has decided to use the loaded
     /// state. If any checkpoint data was unreadable, the other chains are kept until a newer state is durable.
     pub fn tidy(&self) {
+        // The volume may be full by the first checkpoint, which tries again if this fails.
+        let _ = self.ensure_root();
         let mut unfinished = dirs(&self.root, is_unfinished).unwrap_or_default();
         if let Some(chain) = self.newest() {
             unfinished.extend(dirs(&chain.dir, is_unfinished).unwrap_or_default());

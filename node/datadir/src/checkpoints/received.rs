@@ -29,10 +29,7 @@ impl Snapshots {
         });
         let Some((Chain { dir, meta, runs, .. }, machine)) = received else { return Snapshots::open(root) };
         let version_file = SmallFiles::of(data_dir).cluster_version;
-        if versions::kept(&version_file)?.is_none_or(|kept| kept < machine.cluster_version()) {
-            versions::keep(&version_file, machine.cluster_version())
-                .context("cannot write the cluster version file")?;
-        }
+        versions::raise(&version_file, machine.cluster_version()).context("cannot write the cluster version file")?;
         let snapshots = Snapshots::new(root, CHUNK_BYTES, None, false);
         snapshots.put_in_place(&dir, meta.clone(), runs, machine.size_bytes())?;
         tracing::info!(index = meta.index, "installed the snapshot that was received before the restart");

@@ -5,6 +5,7 @@ use std::io;
 
 use crate::disk::{Disk, FileId};
 use crate::error::{LogError, is_shortage};
+use crate::volume::unless_absent;
 
 use super::{Log, RESERVE_NAME, SPARE_NAME, failed, segment_name};
 
@@ -140,9 +141,10 @@ impl<D: Disk> Log<D> {
     }
 
     pub(super) fn remove_one(&mut self) -> Result<bool, LogError> {
-        if let Some(id) = self.removals.pop_front() {
+        if let Some(id) = self.removals.front().copied() {
             let name = segment_name(id);
-            self.disk.remove(&name).map_err(failed("removing", &name))?;
+            unless_absent(self.disk.remove(&name)).map_err(failed("removing", &name))?;
+            self.removals.pop_front();
         }
         Ok(true)
     }

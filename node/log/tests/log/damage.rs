@@ -53,6 +53,15 @@ fn a_missing_segment_is_noticed_even_if_no_entry_follows_it() {
 }
 
 #[test]
+fn a_missing_segment_is_noticed_even_if_the_record_precedes_the_rotation() {
+    let (mut disk, mut log) = short_log();
+    log.durable_end().write(&mut disk).unwrap();
+    log.finish_segment(1).unwrap();
+    disk.remove(FIRST).unwrap();
+    assert!(refusal(&disk).to_string().contains("entries 1 to 5"));
+}
+
+#[test]
 fn an_outdated_or_damaged_record_never_refuses_an_intact_log() {
     for recorded_at in 0..script().len() {
         let mut disk = FaultyDisk::new(1);

@@ -10,7 +10,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use quorate_datadir::files::MemberFiles;
 use quorate_log::DiskDirectory;
 use quorate_member::sizing::Sizing;
-use quorate_register::{DurableCopy, Epoch, EpochRequest, Reply};
+use quorate_register::{DurableCopy, Epoch, EpochRequest, RegisterError, Reply};
 use quorate_state::KeyRange;
 use tokio::sync::oneshot;
 
@@ -23,9 +23,9 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Client writes are refused once the registers use this fraction of the quota. The remaining space is reserved for
 /// replicating writes that other members have accepted.
 const CLIENTS_PART: (u64, u64) = (3, 4);
-/// The pause before the file is written again after a disk error. It doubles with each further error.
-const REWRITE_PAUSE: Duration = Duration::from_secs(1);
-const REWRITE_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pause before the file is used again after a disk error. It doubles with each further error.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 type Measurement = (Vec<KeyRange>, oneshot::Sender<u64>);
 
@@ -77,9 +77,10 @@ impl RegisterWorker {
             files,
         });
         let worker = RegisterWorker { questions, status: status.clone() };
-        crate::system::threads::spawn("registers", move || match status.files.open_registers(salt, bytes_max) {
-            Ok(durable_copy) => status.serve(durable_copy, &waiting),
-            Err(error) => status.stop_serving(&error.to_string()),
+        crate::system::threads::spawn("registers", move || {
+            if let Some(durable_copy) = status.load(salt, bytes_max, &waiting) {
+                status.serve(durable_copy, &waiting);
+            }
         })?;
         Ok(worker)
     }
@@ -158,10 +159,22 @@ impl WorkerStatus {
         self.stop_reason.store(Some(Arc::new(why.to_owned())));
     }
 
+    /// Loads the registers, and tries again for as long as a failed call prevents that.
+    fn load(&self, salt: u64, bytes_max: u64, waiting: &Receiver<WorkerRequest>) -> Option<DurableCopy<DiskDirectory>> {
+        let mut pause = RETRY_PAUSE;
+        loop {
+            match self.files.open_registers(salt, bytes_max).inspect_err(|error| self.stop_serving(&error.to_string()))
+            {
+                Err(RegisterError::Io(_)) if refuse_for(&mut pause, waiting) => {}
+                opened => return opened.ok().inspect(|_| self.stop_reason.store(None)),
+            }
+        }
+    }
+
     fn serve(&self, mut durable_copy: DurableCopy<DiskDirectory>, waiting: &Receiver<WorkerRequest>) {
         self.publish_status(&durable_copy);
         self.publish_end(&durable_copy);
-        let (mut sizes, mut pause) = (RangeSizes::default(), REWRITE_PAUSE);
+        let (mut sizes, mut pause) = (RangeSizes::default(), RETRY_PAUSE);
         while let Ok(first) = waiting.recv() {
             let Batch { asked, senders, measurements, rewrites } = batch(first, waiting);
             for sender in rewrites {
@@ -217,7 +230,7 @@ impl WorkerStatus {
 /// Drops all requests for the length of `pause`, and then doubles it. Returns false if the process is exiting.
 fn refuse_for(pause: &mut Duration, waiting: &Receiver<WorkerRequest>) -> bool {
     let until = Instant::now() + *pause;
-    *pause = (2 * *pause).min(REWRITE_PAUSE_MAX);
+    *pause = (2 * *pause).min(RETRY_PAUSE_MAX);
     while let Some(left) = until.checked_duration_since(Instant::now()) {
         if matches!(waiting.recv_timeout(left), Err(RecvTimeoutError::Disconnected)) {
             return false;

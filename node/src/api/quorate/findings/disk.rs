@@ -14,6 +14,7 @@ const ERROR_REPORTED_MS: u64 = 15_000;
 /// A call counts as hanging after this long. A write to the log, for which clients wait, counts sooner.
 const HANGS_AFTER_MS: u64 = 5_000;
 pub(super) const CHECK_DISK: &str = "check its disk, its kernel log and the permissions of its data directory";
+const AFTER_DISK_ERROR: &str = "correct any DiskError first, because the file may be intact";
 const RECOVER_ONLY_VOTER: &str = "follow docs/operate/disk-faults.md#recover-the-only-voter";
 
 #[derive(Default)]
@@ -80,8 +81,11 @@ impl DiskFacts {
     fn register_loss(&self) -> Option<(String, String)> {
         let remedy = match (self.are_registers_loaded, self.is_only_voter) {
             (true, _) => self.keep_running(),
-            (false, true) => RECOVER_ONLY_VOTER.to_owned(),
-            (false, false) => REPLACE.to_owned(),
+            (false, true) => format!("{AFTER_DISK_ERROR}. Then {RECOVER_ONLY_VOTER}"),
+            (false, false) => format!(
+                "{AFTER_DISK_ERROR}, and keep its data directory. If a majority of the voters still serves registers, \
+                 {REPLACE}. Otherwise follow docs/operate/recovery.md#salvage-a-damaged-disk"
+            ),
         };
         (!self.register_fault.is_empty()).then(|| (self.register_fault.clone(), remedy))
     }
