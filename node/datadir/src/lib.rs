@@ -11,10 +11,12 @@ pub mod etcd;
 pub mod files;
 pub mod halted;
 pub mod layout;
+#[cfg(feature = "survivor")]
 pub mod loss;
 pub mod small_files;
 pub mod start;
 pub mod starts;
+#[cfg(feature = "survivor")]
 pub mod survivor;
 pub mod swap;
 pub mod versions;

@@ -8,6 +8,7 @@ use quorate_log::LogLoss;
 use quorate_member::decode_proposal;
 use quorate_raft::types::{Index, Payload};
 use quorate_state::{Command, KeyRange, TransactionCommand, Txn, TxnOp};
+use quorate_units::{counted, counted_as};
 
 /// Maximum number of damaged locations that a message lists. Messages must fit into a container's termination message.
 const PLACES_SHOWN: usize = 2;
@@ -67,10 +68,11 @@ impl fmt::Display for Loss {
             write!(f, "damage in {places}: {entries}")?;
         }
         if *readable_entries > 0 {
-            let count = keys.len();
+            let entries = counted_as(readable_entries, "readable entry writes", "readable entries write");
+            let keys = counted(keys.len(), "key");
             write!(
                 f,
-                " (the keys of unreadable entries are unknown; {readable_entries} readable entries write to {count} keys, which \
+                " (the keys of unreadable entries are unknown; {entries} to {keys}, which \
                  `backup inspect --accept-data-loss` lists)"
             )?;
         }

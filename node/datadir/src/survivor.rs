@@ -193,7 +193,8 @@ pub fn warnings(salvaged: &Salvaged) -> Vec<String> {
     )];
     if *pending_writes > 0 {
         warnings.push(format!(
-            "{pending_writes} writes that were waiting for replicas are included, although some may have been rolled back"
+            "the data includes {} waiting for replicas and may have been rolled back",
+            quorate_units::counted_as(pending_writes, "write that was", "writes that were")
         ));
     }
     if salvaged.failed_writes > 0 {

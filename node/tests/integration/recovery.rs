@@ -241,7 +241,7 @@ async fn recovery_keeps_a_pending_write_and_is_refused_while_a_quorum_is_alive()
     [leader, (leader + 2) % 3].into_iter().for_each(|at| cluster.members[at].kill());
     cluster.run(leader, "new");
     assert_eq!(all_keys(&cluster.members[leader]).await.len(), 2);
-    assert!(cluster.log(leader).contains("1 writes that were waiting for replicas"));
+    assert!(cluster.log(leader).contains("1 write that was waiting for replicas"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
