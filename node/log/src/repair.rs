@@ -17,7 +17,7 @@ use crate::format::{
     BLOCK_BYTES, BatchEntries, BatchHeader, HEADER_BYTES, MetaSlot, SegmentHeader, StoredRecord, batch_len_bytes,
     decode_records, encode_record, first_batch_seed,
 };
-use crate::log::{Options, UNFINISHED_SUFFIX, failed, segment_name};
+use crate::log::{Options, RESERVE_NAME, SPARE_NAME, UNFINISHED_SUFFIX, failed, segment_name};
 use crate::recover::{Meta, check_meta, corrupt, live_segments, read_end, read_meta};
 use crate::segment::{SegmentStart, fill_unnamed, replace_log};
 
@@ -198,6 +198,14 @@ impl Repair {
     /// # Durability
     /// The repaired files are durable when this method returns.
     pub fn write<D: Disk>(&mut self, disk: &mut D) -> Result<(), LogError> {
+        // On a full volume, the rebuilt segment takes the space of the preallocated files. An open log still uses them.
+        let longest =
+            self.rebuilt.iter().map(|(_, bytes)| bytes.len() as u64).fold(self.options.segment_bytes, u64::max);
+        for name in [SPARE_NAME, RESERVE_NAME] {
+            if !self.is_in_use && disk.free_bytes().is_ok_and(|free| free < longest) {
+                let _ = disk.remove(name);
+            }
+        }
         if let Some(rewrite) = self.rewrite.take() {
             return rewrite.write(disk, &self.options);
         }
@@ -212,6 +220,10 @@ impl Repair {
 
 /// Saves a copy of a damaged file for diagnosis. If there is no space for it, the repair continues without it.
 fn put_aside<D: Disk>(disk: &mut D, name: &str, bytes: &[u8]) -> Result<(), LogError> {
+    // The rebuilt file must still fit afterwards.
+    if disk.free_bytes().is_ok_and(|free| free < 2 * bytes.len() as u64) {
+        return Ok(());
+    }
     let aside = format!("{name}{ASIDE_SUFFIX}");
     let unfinished = format!("{aside}{UNFINISHED_SUFFIX}");
     match write_new(disk, &unfinished, bytes) {

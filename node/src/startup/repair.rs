@@ -88,7 +88,8 @@ impl StartRepair<'_> {
         if lost.config.members.len() < 2 || lost.cluster_version < ClusterVersion::V0_7 {
             return Err(lost.error);
         }
-        tracing::error!("{:#}; trying to copy the checkpoint of another member", lost.error);
+        let what = format!("the log starts after index {}, but no checkpoint up to there can be read", lost.index_min);
+        tracing::error!("{what}; trying to copy the checkpoint of another member");
         let (urls, hello, began) = (self.urls([&lost.config])?, self.hello(lost.owner), Instant::now());
         loop {
             for url in &urls {
@@ -103,8 +104,7 @@ impl StartRepair<'_> {
                     Err(error) => tracing::info!("no checkpoint from {url}: {error:#}"),
                 }
             }
-            self.pause(began, &urls, &format!("no other member could give this member a checkpoint: {:#}", lost.error))
-                .await;
+            self.pause(began, &urls, &format!("no other member could give this member a checkpoint: {what}")).await;
         }
     }
 

@@ -1,4 +1,4 @@
-use std::fs;
+use std::fs::{self, File};
 use std::path::Path;
 
 use quorate_state::{ClusterVersion, Command, DeleteRange, KeyRange, StateWriter};
@@ -23,7 +23,7 @@ fn transfer(to: &Arc<Snapshots>, from: &Member) -> Result<IncomingSnapshot> {
     Ok(incoming)
 }
 
-fn entries(dir: &Path) -> Vec<String> {
+fn entries(dir: &impl AsRef<Path>) -> Vec<String> {
     let names = fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("an entry").file_name());
     let mut names: Vec<String> = names.map(|name| name.to_string_lossy().into_owned()).collect();
     names.sort();
@@ -69,7 +69,7 @@ fn a_checkpoint_chain_at_its_length_limit_is_replaced_by_a_new_chain() {
     member.put("k", "the last");
     assert!(member.checkpoint().expect("writes"));
     assert_eq!(run_kinds(&member), [RunKind::Whole]);
-    eventually(|| !first.exists());
+    eventually(|| !first.as_ref().exists());
     let hash = member.machine.state_hash();
     member.restart();
     assert_eq!(member.machine.state_hash(), hash);
@@ -115,7 +115,7 @@ fn an_unreadable_run_file_is_kept_and_is_loaded_once_it_becomes_readable() {
             let path = chain.dir.join(chain.runs[bad].name());
             let sound = fs::read(&path).expect("reads");
             match trouble {
-                InjectedFault::Refused(times, error) => fail_reads(&path, times, error),
+                InjectedFault::Refused(times, error) => fail_reads(path.as_ref(), times, error),
                 InjectedFault::Rot => {
                     let mut rotten = sound.clone();
                     rotten[sound.len() / 2] ^= 1;
@@ -138,7 +138,7 @@ fn an_unreadable_run_file_is_kept_and_is_loaded_once_it_becomes_readable() {
             );
 
             // Once the run is readable again, the full state is loaded.
-            fail_reads(&path, 0, 0);
+            fail_reads(path.as_ref(), 0, 0);
             fs::write(&path, &sound).expect("writes");
             member.restart();
             assert_eq!(member.machine.state_hash(), hash, "{trouble:?} of run {bad}");
@@ -152,14 +152,14 @@ fn an_unreadable_run_file_is_removed_after_a_new_checkpoint_is_durable() {
         let mut member = small_member(20);
         let chain = member.snapshots.newest().expect("a checkpoint");
         let path = chain.dir.join(chain.runs[bad].name());
-        fail_reads(&path, u32::MAX, EIO);
+        fail_reads(path.as_ref(), u32::MAX, EIO);
         member.restart();
         member.put("k", "v");
         assert!(member.checkpoint().expect("writes"));
         assert_eq!(run_kinds(&member), [RunKind::Whole], "an unreadable chain is not extended");
-        eventually(|| !path.exists());
+        eventually(|| !path.as_ref().exists());
         // The old chain is not used again, even if it becomes readable.
-        fail_reads(&path, 0, 0);
+        fail_reads(path.as_ref(), 0, 0);
         let hash = member.machine.state_hash();
         member.put("k", "w");
         assert!(member.checkpoint().expect("writes"));
@@ -319,7 +319,7 @@ fn a_dropped_staged_snapshot_is_removed() {
     let mut to = small_member(1);
     let old = to.machine.state_hash();
     drop(receive(&to, &from).expect("comes"));
-    eventually(|| !to.snapshots.incoming_dir().exists());
+    eventually(|| !to.snapshots.incoming_dir().as_ref().exists());
     to.restart();
     assert_eq!(to.machine.state_hash(), old);
     let staged = receive(&to, &from).expect("another snapshot is accepted");
@@ -436,14 +436,14 @@ fn an_unsupported_format_version_is_distinguished_from_corruption() {
         fs::write(&path, &bytes).expect("writable");
         let before = entries(&chain.dir);
         let root = member.dir.path().join("snap");
-        let error = Snapshots::open(root.clone()).map(drop).expect_err("the format is unsupported");
+        let error = Snapshots::open(DiskPath::real(&root)).map(drop).expect_err("the format is unsupported");
         assert!(error.is::<load::OtherFormat>() && error.to_string().contains("run the release"), "{error:#}");
         assert_eq!(entries(&chain.dir), before);
         // If corruption changes the version byte, the checksum does not match.
         let mut rotten = sound;
         rotten[4] += 1;
         fs::write(&path, &rotten).expect("writable");
-        let found = Snapshots::open(root).expect("corruption does not fail the open");
+        let found = Snapshots::open(DiskPath::real(root)).expect("corruption does not fail the open");
         assert_eq!(found.loaded.is_some(), other > 0, "runs before the corrupt one are loaded");
     }
 }
@@ -475,7 +475,7 @@ fn an_abandoned_transfer_is_removed_once_the_member_has_passed_it() {
     incoming.push(&sender.chunks()[0]).expect("is stored");
     let remains_at = |applied| {
         member.snapshots.discard_abandoned(applied).expect("no error");
-        dir.exists()
+        dir.as_ref().exists()
     };
     assert!(remains_at(u64::MAX), "the stream is open");
     drop(incoming);
@@ -510,7 +510,7 @@ fn a_snapshot_that_does_not_fit_in_memory_is_installed_by_the_next_start() {
     for is_damaged in [false, true] {
         let (from, old) = (small_member(20), small_member(2));
         let data_dir = tempfile::tempdir().expect("a directory");
-        let snapshots = Snapshots::open_for_member(data_dir.path()).expect("opens").snapshots;
+        let snapshots = Snapshots::open_for_member(&DiskPath::real(&data_dir)).expect("opens").snapshots;
         let staged = transfer(&snapshots, &old).and_then(|incoming| incoming.finish(&|_| false));
         let machine = staged.and_then(Staged::adopt).expect("the old state is installed");
         snapshots.share_memory_with(StateWriter::new(machine).reader());
@@ -522,7 +522,8 @@ fn a_snapshot_that_does_not_fit_in_memory_is_installed_by_the_next_start() {
         }
         let expected = if is_damaged { &old } else { &from };
         for start in 0..2 {
-            let (meta, machine) = Snapshots::open_for_member(data_dir.path()).expect("opens").loaded.expect("a state");
+            let (meta, machine) =
+                Snapshots::open_for_member(&DiskPath::real(&data_dir)).expect("opens").loaded.expect("a state");
             assert_eq!((meta, machine.state_hash()), (expected.meta(), expected.machine.state_hash()), "start {start}");
         }
     }
@@ -537,10 +538,10 @@ fn removing_a_checkpoint_chain_does_not_affect_open_readers_or_other_hard_links(
     let [linked, read] = ["linked", "read"].map(|name| File::create(chain.join(name)).expect("a file"));
     [&linked, &read].iter().for_each(|file| file.set_len(bytes).expect("the file grows"));
     fs::hard_link(chain.join("linked"), link).expect("a second link");
-    let reader = RunReader::open(&chain.join("read")).expect("opens");
+    let reader = RunReader::open(&DiskPath::real(&chain).join("read")).expect("opens");
     let length = |file: &File| file.metadata().expect("the file is open").len();
     std::thread::scope(|scope| {
-        scope.spawn(|| files::remove_gradually(std::slice::from_ref(&chain)));
+        scope.spawn(|| files::remove_gradually(&[DiskPath::real(&chain)]));
         eventually(|| !chain.exists());
         std::thread::sleep(Duration::from_millis(50));
         let while_open = length(&read);

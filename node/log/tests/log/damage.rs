@@ -152,3 +152,16 @@ fn a_repair_gives_up_only_entries_that_the_checkpoint_covers() {
         (hard(1, 2), mark(4, 1), vec![entry(1, 5, 100)])
     );
 }
+
+#[test]
+fn a_repair_on_a_full_volume_uses_the_preallocated_space() {
+    let (mut disk, mut log) = short_log();
+    while log.do_background_work().unwrap() {}
+    disk.process_crash();
+    disk.rot(FIRST, 10, 1);
+    disk.set_capacity(Some(disk.used_bytes()));
+    let mut repair = Repair::new(options(2), Vec::new());
+    assert!(matches!(repair.examine(&mut disk, None), Ok(RepairStatus::Repairable(_))));
+    repair.write(&mut disk).unwrap();
+    assert_eq!(Log::open(disk, options(2), None).unwrap().1.entries.len(), 5);
+}

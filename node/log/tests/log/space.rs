@@ -211,18 +211,19 @@ fn a_read_error_during_open_changes_nothing() {
     }
     drop(log);
     disk.process_crash();
-    let mut reads = 0;
-    loop {
+    let mut failures = 0;
+    // A failed read of the meta file is repeated for each slot, so not every failure ends the open.
+    for reads in 0..40 {
         disk.fail_read_after(reads);
         let opened = Log::open(disk.clone(), options(2), Some(&ID));
         disk.heal_reads();
-        let Err(error) = opened else { break };
+        let Err(error) = opened else { continue };
         assert!(error.is_of_reading(), "read {reads}: {error}");
         let (_, found) = Log::open(disk.fork(1), options(3), Some(&ID)).expect("the retry succeeds");
         assert_eq!(found.entries.len(), 20, "read {reads}");
-        reads += 1;
+        failures += 1;
     }
-    assert!(reads > 10, "open made only {reads} reads");
+    assert!(failures > 10, "only {failures} reads failed an open");
 }
 
 #[test]

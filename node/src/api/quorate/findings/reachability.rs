@@ -309,11 +309,14 @@ impl<'a> SurveyFacts<'a> {
                     remedy_for_absence(member.uptime_ms, false).set_in(found);
                 }
             } else if !links.iter().any(|link| link.to.id == member.id) {
-                let absence = self.absence(member, outage.is_none());
+                let mut absence = self.absence(member, outage.is_none());
                 let cause = self.contacts_with(member).find_map(|one| disk::of_absent(name, one, outage.is_none()));
                 // The process at the address of a new member may still be its predecessor.
-                let cause = cause.filter(|_| self.has_joined(member));
-                reported.extend(cause.map(|found| ClusterFinding { since_ms: absence.since_ms, ..found }));
+                if let Some(cause) = cause.filter(|_| self.has_joined(member)) {
+                    absence.message = format!("{name} does not serve");
+                    FindingRemedy::from(&format!("follow its finding {}", cause.reason)).set_in(&mut absence);
+                    reported.push(ClusterFinding { since_ms: absence.since_ms, ..cause });
+                }
                 reported.push(absence);
             }
         }
