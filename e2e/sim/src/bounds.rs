@@ -1,5 +1,6 @@
 //! Checks the bounds on memory, disk usage and term growth (I17), and on unavailability while no fault is active (I18).
 
+use quorate_datadir::layout::LOG;
 use quorate_raft::types::{Entry, MemberId, Record};
 
 use crate::oracle::{SimViolation, hold};
@@ -34,6 +35,7 @@ impl World {
         for id in self.ids() {
             self.memory_is_bounded(id)?;
             self.disk_is_bounded(id)?;
+            self.check_recorded_ends(id)?;
         }
         self.measure_volumes();
         self.check_lost_entries_notified()?;
@@ -49,13 +51,13 @@ impl World {
         let status = process.member.node().status();
         // Count only the retained entries that the checkpoint covers, which are kept for slow followers. Entries after
         // the checkpoint must stay in the log, so the limit does not apply to them.
-        let kept = member.storage.engine.0.index.min(status.durable).saturating_sub(status.compacted);
+        let kept = member.storage.checkpoint_index.min(status.durable).saturating_sub(status.compacted);
         let limit = shape.keep_entries + shape.keep_entries / 8 + shape.persist_every + 2;
         // A snapshot transfer can start and finish between two checks, and it delays compaction while it runs.
         let has_sent = std::mem::take(&mut process.has_sent_snapshot);
         let is_sending =
             has_sent || status.progress.iter().any(|peer| peer.is_snapshotting) || process.installing.is_some();
-        let persisted = member.storage.engine.0.index;
+        let persisted = member.storage.checkpoint_index;
         let is_over = kept > limit && !is_sending;
         // Allow the log to stay over the limit for a few checkpoints, because it is compacted only when a checkpoint
         // completes.
@@ -90,7 +92,7 @@ impl World {
         let entries = process.member.node().status().last_index - process.member.node().status().compacted;
         let needed = (entries + OTHER_BATCHES) * BLOCK_BYTES * 2;
         let limit = EXTRA_SEGMENTS * self.shape.segment_bytes + needed;
-        let used = member.storage.disk.used_bytes();
+        let used = member.storage.disk.bytes_in(LOG);
         hold!(used <= limit, "I17 the log of {id} takes {used} bytes for {entries} entries, the limit is {limit}");
         Ok(())
     }

@@ -122,7 +122,15 @@ enum Fault {
     DiskFull,
     /// Temporarily fills enough volumes that no majority has free space.
     DiskFullMost,
+    /// Damages any file of a stopped member.
     Rot,
+    RotWhileRunning,
+    /// Stops a member cleanly, and starts damaged forks of its volume.
+    Stop,
+    FailedCall,
+    /// Crashes a member, and makes a call fail while it starts or catches up.
+    FailedCallAfterCrash,
+    HungCall,
     Lie,
     CopyVolume,
     OldCopy,
@@ -158,7 +166,7 @@ enum Fault {
 }
 
 /// The fault classes. A run over many seeds must trigger each class at least once.
-pub const CLASSES: [&str; 88] = [
+pub const CLASSES: [&str; 108] = [
     "lost messages",
     "duplicated messages",
     "reordered messages",
@@ -208,6 +216,26 @@ pub const CLASSES: [&str; 88] = [
     "rot in the vote file",
     "misdirected write",
     "stale read",
+    "rot below the page cache",
+    "zeros at the end",
+    "truncated file",
+    "unreadable sector",
+    "missing file",
+    "missing directory",
+    "call fails before its effect",
+    "call fails after its effect",
+    "hung call",
+    "clean stop",
+    "failed start",
+    "failed checkpoint",
+    "failed renewal",
+    "space lent to a checkpoint",
+    "interrupted transfer",
+    "resumed transfer",
+    "running log repaired",
+    "register file rewritten",
+    "checkpoint copied from a peer",
+    "restart after a passed check",
     "rot refused",
     "rot repaired",
     "old copy",
@@ -274,15 +302,19 @@ fn weights(profile: Profile) -> Vec<(Fault, u64)> {
         (CrashInWrite, 4),
         (CrashInRecovery, 1),
         (RestartInLease, 2),
+        (Stop, 3),
     ];
-    let disk = vec![(SlowDisk, 4), (DiskStall, 2)];
+    let disk = vec![(SlowDisk, 4), (DiskStall, 2), (HungCall, 2)];
     let errors = vec![
         (FsyncError, 2),
         (WriteError, 1),
         (ReadError, 1),
         (DiskFull, 2),
         (DiskFullMost, 1),
-        (Rot, 2),
+        (Rot, 3),
+        (RotWhileRunning, 4),
+        (FailedCall, 4),
+        (FailedCallAfterCrash, 2),
         (Lie, 1),
         (CopyVolume, 2),
         (OldCopy, 1),
@@ -320,7 +352,9 @@ fn weights(profile: Profile) -> Vec<(Fault, u64)> {
                 (Compact, 3),
                 (Burst, 3),
                 (Storm, 1),
-                (Crash, 3),
+                (Crash, 2),
+                (FailedCall, 2),
+                (FailedCallAfterCrash, 3),
                 (Isolate, 4),
                 (HealLinks, 4),
                 (AddLearner, 2),
@@ -619,13 +653,20 @@ impl Faults {
                     self.full.push(*id);
                 }
             }
-            Fault::Rot => {
+            Fault::Stop => world.stop_and_damage_forks(target, rng)?,
+            Fault::FailedCall => world.fail_call(target, rng),
+            Fault::FailedCallAfterCrash => {
+                down(world, target, false, rng)?;
+                world.fail_call(target, rng);
+            }
+            Fault::HungCall => world.hang_call(target, rng),
+            Fault::Rot | Fault::RotWhileRunning => {
                 if world.may_lose(target) {
-                    world.rot(target)?;
+                    world.damage(target, fault == Fault::RotWhileRunning, rng)?;
                 }
             }
             Fault::Lie => {
-                if world.may_lose(target) {
+                if world.may_lose(target) && !world.is_damaged(target) {
                     world.lie(target);
                 }
             }

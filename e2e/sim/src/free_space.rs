@@ -4,6 +4,7 @@
 //! The production code in `quorate_member::disk_space` makes the decision. Each member measures its simulated volume,
 //! and the oracle inspects the disks independently.
 
+use quorate_datadir::durable_file::{RESERVE_FILE_BYTES, reserve_space};
 use quorate_member::disk_space::DISK_SPACE_REPORT_EVERY_US;
 use quorate_member::{MemberInput, OwnSpace, PeerVersions};
 use quorate_raft::types::{Entry, MemberId};
@@ -22,12 +23,21 @@ impl World {
     pub(crate) fn measure(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let now = self.now;
         let Some(storage) = self.members.get(&id).map(|member| &member.storage) else { return Ok(()) };
-        storage.limit_log();
+        storage.limit_space();
         let (sizing, is_filled) = (storage.sizing(), storage.is_filled);
         let Some(process) = self.alive(id, life) else { return Ok(()) };
-        // Measuring fails if the machine crashed during a write. The failure of that write terminates the process, so
-        // there is nothing to do here.
-        let Ok(space) = process.log.space() else { return Ok(()) };
+        let space = match process.log.check_files().and_then(|()| process.log.space()) {
+            Ok(space) => space,
+            Err(error) => return self.log_failed(id, &error),
+        };
+        if process.checkpoints.running.is_none() {
+            if space.free_bytes >= 2 * RESERVE_FILE_BYTES {
+                reserve_space(&process.files.dir);
+            }
+            // The checkpoint thread does this while it is idle.
+            process.files.snapshots.check_files();
+            process.checkpoints.is_requested |= process.files.snapshots.is_damaged();
+        }
         hold!(is_filled || !space.is_low, "I17 {id} has filled its own volume: {space:?}");
         if !space.is_low {
             // Restart the low-space timer. Small segments are created and deleted often, so a volume near the threshold

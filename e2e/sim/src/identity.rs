@@ -6,7 +6,7 @@
 
 use quorate_log::Boot;
 use quorate_member::check_identity;
-use quorate_raft::types::{Index, MemberId};
+use quorate_raft::types::MemberId;
 
 use crate::oracle::{SimViolation, hold};
 use crate::world::{VolumeCopy, World};
@@ -57,23 +57,14 @@ impl World {
         self.halt(from).map(|()| false)
     }
 
-    pub(crate) fn snapshot_failed(
-        &mut self,
-        from: MemberId,
-        life: u64,
-        to: MemberId,
-        index: Index,
-    ) -> Result<(), SimViolation> {
-        if self.alive(from, life).is_none() {
-            return Ok(());
-        }
-        self.input(from, quorate_member::MemberInput::SnapshotSent { to, index, ok: false })
-    }
-
     /// Takes a copy of a running member's volume.
     pub fn copy_volume(&mut self, id: MemberId) {
         let seed = self.rng.next_u64();
-        let Some(member) = self.members.get_mut(&id).filter(|member| member.lost.is_none()) else { return };
+        let Some(member) =
+            self.members.get_mut(&id).filter(|member| member.lost.is_none() && !member.storage.is_damaged)
+        else {
+            return;
+        };
         let Some(process) = member.process.as_ref() else { return };
         // The copy may include writes that are not durable yet, so use the higher of the durable and in-memory last
         // indexes.
@@ -113,8 +104,8 @@ impl World {
 
     /// Restarts a member with its old ID on an empty disk, and returns whether it did.
     pub fn lose_volume(&mut self, id: MemberId) -> Result<bool, SimViolation> {
-        // An empty disk starts with generation 2: a new data directory has generation 1, and opening it adds 1.
-        if !self.all_know_better(id, 2) {
+        // An empty disk starts with generation 1.
+        if !self.all_know_better(id, 1) {
             return Ok(false);
         }
         self.crash(id, true)?;
@@ -145,8 +136,8 @@ impl World {
         let Some(at) = member.copies.iter().position(|copy| copy.generation + 1 == boot.generation) else {
             return Ok(false);
         };
-        let mut copy = member.copies.remove(at);
-        let Ok((log, _)) = copy.storage.open(nonce) else { return Ok(false) };
+        let copy = member.copies.remove(at);
+        let Ok(log) = copy.storage.open_log(nonce, None) else { return Ok(false) };
         let twin = Boot { generation: log.generation(), nonce };
         let others: Vec<MemberId> = self.ids().into_iter().filter(|other| *other != id).collect();
         for other in others {

@@ -1,12 +1,16 @@
-//! Deterministic simulation of whole clusters, running the production Raft and log code.
+//! Deterministic simulation of whole clusters, running the production Raft and storage code.
 //!
 //! A run is single-threaded and takes all randomness from its seed, so equal seeds give equal trace hashes.
-//! `quorate_raft::Node` and `quorate_log::Log`, including its recovery, are the production code. The network, disk,
-//! clocks and storage engine are simulated. The `promises` module lists the invariants, and the `oracle` and `watch`
-//! modules check them throughout the run. `refinement` checks each step of the core against the specification. At the
+//! The member's logic, its state machine and the code that uses its data directory are the production code. The
+//! network, disks, clocks and threads are simulated. `promises` lists the invariants, and `oracle` and `watch`
+//! check them throughout the run. `refinement` checks each step of the core against the specification. At the
 //! end, faults are healed and a quorum must serve requests and converge. One seed in twenty runs cross-cluster
 //! transactions (`transactions`), one in ten uses registers (`registers`), and one in twenty moves the primary role
 //! between replica clusters (`switchover`).
+//!
+//! Each member has one simulated volume (`storage`). The modules `starting`, `checkpoints`, `transfers`,
+//! `recorded_ends` and `disk_check` call `quorate_datadir` as the node's threads do, and `disk_faults` injects the
+//! faults of `docs/operate/disk-faults.md`.
 //!
 //! Old messages are delivered again at random, and also around elections, truncations, restarts and
 //! reads, when they are most dangerous. A run of 1,000 seeds or more also fails if a fault class
@@ -14,7 +18,10 @@
 //! `--ledger FILE` records totals; only runs of the same code can be added up.
 
 mod bounds;
+mod checkpoints;
 mod clients;
+mod disk_check;
+mod disk_faults;
 pub mod faults;
 mod feeding;
 mod forgetful;
@@ -35,6 +42,7 @@ mod old_messages;
 pub mod oracle;
 mod process;
 pub mod promises;
+mod recorded_ends;
 mod recovery;
 pub mod refinement;
 mod registers;
@@ -43,9 +51,12 @@ pub mod rng;
 pub mod run;
 pub mod shrink;
 pub mod slow_machines;
+mod starting;
 pub mod storage;
 mod switchover;
+mod threads;
 mod transactions;
+mod transfers;
 pub mod watch;
 mod watchers;
 pub mod world;

@@ -2,33 +2,42 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::Bytes;
-use quorate_log::{Boot, ErrorVerdict, LogError, RepairStatus};
+use quorate_datadir::start::OpenedDirectory;
+use quorate_log::Boot;
 use quorate_member::checkpointing::LogBacklog;
 use quorate_member::disk_space::DISK_SPACE_REPORT_EVERY_US;
 use quorate_member::objection::{LOOPBACK_WAIT_US, StartingPoint};
 use quorate_member::{Lessor, Member, MemberInput, MemberSettings, OWN_TOKENS, RequestTimeouts};
 use quorate_raft::Node;
-use quorate_raft::types::{Entry, Index, MemberId, Payload, Recovered, SnapshotMeta, Time, WriteSeq};
+use quorate_raft::types::{MemberId, SnapshotMeta, Time, WriteSeq};
+use quorate_register::EpochRequest;
 
+use crate::checkpoints::CheckpointWriter;
 use crate::clients::Ticket;
+use crate::disk_check;
 use crate::late::Waiting;
 use crate::machine::SimMachine;
 use crate::old_messages::RiskyMoment;
 use crate::oracle::SimViolation;
 use crate::process::{Process, TokenPurpose};
-use crate::storage::SimLog;
+use crate::recorded_ends::RENEW_US;
+use crate::rng::Rng;
+use crate::starting::{StartOutcome, StartedMember};
+use crate::storage::Storage;
+use crate::threads::DiskWork;
 use crate::watch::Watch;
 use crate::world::{SimMember, World, WorldEvent};
 
 /// An injected crash happens within this many disk operations.
 const WRITES_AHEAD: u64 = 24;
 /// Approximate number of disk reads at startup: directory listings, file sizes and contents.
-const READS_AT_START: u64 = 12;
+const READS_AT_START: u64 = 120;
 /// The errno for an exceeded disk quota.
 const EDQUOT: i32 = 122;
-/// Maximum number of rounds in which a repair fetches entries from peers.
-const REPAIR_ROUNDS_MAX: u32 = 3;
+/// Approximate number of writes and flushes at startup.
+const OPS_PER_START: u64 = 30;
+/// The number of disk operations of a log append that rotates the segment, or of a small checkpoint.
+const OPS_IN_FLIGHT: u64 = 10;
 
 /// Request timeouts are shorter than the client timeout, so that most clients receive a response.
 pub(crate) const TIME_ALLOWED: RequestTimeouts = RequestTimeouts { whole_us: 1_200_000, leaderless_us: 600_000 };
@@ -51,15 +60,16 @@ impl SimMember {
 }
 
 impl Process {
-    /// Creates a newly started process from the engine's last checkpoint.
+    /// Creates a newly started process from its opened directory.
     fn started(
         (member, starting_point): (Member, StartingPoint),
         boot: Boot,
-        log: SimLog,
+        StartedMember { opened: OpenedDirectory { files, log, .. }, promise, registers }: StartedMember,
         (meta, machine): (&SnapshotMeta, SimMachine),
         watch: Watch,
         time: Time,
     ) -> Process {
+        files.snapshots.share_memory_with(machine.reader());
         Process {
             member,
             starting_point,
@@ -67,6 +77,15 @@ impl Process {
             admitted: BTreeMap::new(),
             backlog: LogBacklog::default(),
             log,
+            files,
+            promise,
+            registers,
+            hang: None,
+            ends_sample: None,
+            check_at: 0,
+            had_log_damage: false,
+            first_stream: None,
+            last_stream: 0,
             machine,
             watch,
             applied_term: meta.term,
@@ -84,7 +103,7 @@ impl Process {
             low_since: None,
             watches_lease: false,
             installing: None,
-            persisting: false,
+            checkpoints: CheckpointWriter { since: meta.index, ..CheckpointWriter::default() },
             latest: time,
             resumed_at: 0,
             extension_us: 0,
@@ -100,64 +119,26 @@ impl Process {
             lessor: Lessor::default(),
         }
     }
+
+    /// Ends the process. The work that its threads have in flight reaches the disk up to a random operation. None of it
+    /// was acknowledged, so the results are ignored, and the next start determines what has survived.
+    fn end(mut self, storage: &Storage, to_registers: &[EpochRequest], rng: &mut Rng) {
+        storage.disk.crash_at(storage.disk.op_count() + 1 + rng.below(OPS_IN_FLIGHT));
+        let first = rng.below(4);
+        for thread in first..first + 4 {
+            match thread % 4 {
+                0 => drop(self.flushing.as_ref().map(|batch| self.log.append(batch))),
+                1 => drop(self.registers.as_mut().map(|copy| copy.answer(to_registers))),
+                2 => drop(self.installing.take().map(|staged| staged.adopt())),
+                _ => self.interrupt_checkpoint(storage.sizing()),
+            }
+        }
+        // A killed process runs no destructor that removes files.
+        storage.disk.crash_now();
+    }
 }
 
 impl World {
-    /// Rebuilds a corrupt log from its intact parts and from the entries of peers. The member's next start verifies the
-    /// rebuilt log.
-    fn repair(&mut self, id: MemberId) -> Result<(), SimViolation> {
-        let Some(member) = self.members.get(&id) else { return Ok(()) };
-        let mut repair = member.storage.repair();
-        for _ in 0..REPAIR_ROUNDS_MAX {
-            let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
-            match member.storage.examine(&mut repair) {
-                Ok(RepairStatus::NeedsEntries(wanted)) => {
-                    for (first, last) in wanted.iter().map(|wanted| (wanted.first, wanted.last)) {
-                        let entries = self.others_entries(id, first, last);
-                        repair.offer(entries);
-                    }
-                }
-                Ok(RepairStatus::Repairable(_)) => {
-                    match member.storage.write_repaired(&mut repair) {
-                        Ok(()) => self.count("rot repaired"),
-                        Err(error) if error.verdict() == ErrorVerdict::Retry => {
-                            // The volume is full. The log stays corrupt, and the repair is retried at the next start.
-                            member.was_repaired = false;
-                            self.schedule_restart(id, 200_000);
-                            return Ok(());
-                        }
-                        Err(error) => {
-                            return Err(SimViolation(format!("I13 {id} cannot write its repaired log: {error}")));
-                        }
-                    }
-                    break;
-                }
-                Ok(RepairStatus::Intact) | Err(_) => break,
-            }
-        }
-        self.restart(id)
-    }
-
-    /// Collects the log entries in a range from all reachable members. Occasionally includes an incorrect entry, to
-    /// test the repair's validation.
-    fn others_entries(&mut self, id: MemberId, first: Index, last: Index) -> Vec<Entry> {
-        let mut found = Vec::new();
-        for peer in self.up() {
-            if self.net.is_cut(id, peer, self.now) || self.net.is_cut(peer, id, self.now) {
-                continue;
-            }
-            let Some(process) = self.process(peer) else { continue };
-            found
-                .extend(process.member.node().entries().filter(|entry| (first..=last).contains(&entry.index)).cloned());
-        }
-        if self.rng.chance(300)
-            && let Some(entry) = self.rng.pick(&found).cloned()
-        {
-            found.insert(0, Entry { payload: Payload::Data(Bytes::from_static(b"never proposed")), ..entry });
-        }
-        found
-    }
-
     /// Kills a process. If `power` is set, the machine also loses power, and unflushed writes may be lost. Otherwise
     /// those writes survive in the page cache.
     pub fn crash(&mut self, id: MemberId, power: bool) -> Result<(), SimViolation> {
@@ -174,17 +155,18 @@ impl World {
         let was_lying = std::mem::take(&mut member.is_lying);
         if was_lying {
             // If the disk has been reporting flushes as complete without performing them, persist that data before the
-            // crash. Recovery can detect a dropped flush only if the log's newest metadata slot records the flush as
-            // durable, which is not guaranteed here.
+            // crash. Recovery can detect a dropped flush only if the recorded end includes it,
+            // which is not guaranteed here.
             member.storage.disk.persist_false_flushes();
         }
         member.storage.disk.fake_flushes_of(None);
         let under_way = process.flushing.clone().unwrap_or_default();
         let asked: Vec<TokenPurpose> = process.asked.values().map(|(_, asked)| *asked).collect();
-        let tickets: Vec<Ticket> = process.reads_ready.into_iter().map(|(_, ticket)| ticket).collect();
-        member.storage.crash(process.log, process.flushing.as_deref(), power, &mut self.rng);
+        let tickets: Vec<Ticket> = process.reads_ready.iter().map(|(_, ticket)| *ticket).collect();
+        let to_registers = self.registers.as_mut().map(|registers| registers.close(id)).unwrap_or_default();
+        process.end(&member.storage, &to_registers, &mut self.rng);
+        member.storage.go_down(power, &mut self.rng);
         member.under_way = under_way;
-        self.close_registers(id, power);
         self.say(|| format!("{id} {}", if power { "loses power" } else { "crashes" }));
         // Clients see their connections break, so the outcomes of their requests are unknown.
         for asked in asked {
@@ -219,26 +201,26 @@ impl World {
         let (seed, nonce) = (self.rng.next_u64(), self.rng.next_u64());
         self.draw_settings(id);
         let mut cfg = self.cfg(id);
-        let Some((log, recovered)) = self.open_log(id, nonce)? else { return Ok(()) };
+        let Some(mut started) = self.attempt_start(id, nonce)? else { return Ok(()) };
+        self.check_loaded_state(id, &started)?;
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
-        let under_way = std::mem::take(&mut member.under_way);
-        let adopted = recovered.entries.is_empty() && recovered.snapshot == member.storage.engine.0;
+        let (under_way, meta) = (std::mem::take(&mut member.under_way), started.checkpoint().clone());
         let is_impostor = member.lost.is_some() || member.forgot.is_some();
-        if is_impostor || adopted && member.durable.snapshot != recovered.snapshot {
-            // Reset the expected durable records, because either the checkpoint is ahead of the log or the volume was
-            // replaced.
-            member.durable = crate::oracle::DurableRecords {
-                hard: recovered.hard,
-                snapshot: recovered.snapshot.clone(),
-                entries: recovered.entries.clone(),
-            };
+        if is_impostor {
+            // Reset the expected durable records, because the volume was replaced.
+            let found = started.opened.recovered.clone();
+            member.durable =
+                crate::oracle::DurableRecords { hard: found.hard, snapshot: found.snapshot, entries: found.entries };
         } else {
-            member.durable.check_recovered(id, &recovered, &under_way)?;
+            member.durable.check_started(&member.storage, &started, &under_way)?;
+            self.oracle.voted(id, &member.durable.hard);
+            self.refinement.load_checkpoint(id, meta.index, meta.term);
         }
-        if !is_impostor {
-            self.oracle.voted(id, &recovered.hard);
-        }
-        let (meta, machine) = member.storage.engine.clone();
+        (member.storage.has_run, member.storage.checkpoint_index) = (true, meta.index);
+        let recovered = std::mem::take(&mut started.opened.recovered);
+        let machine = started.opened.state.take().map_or_else(SimMachine::new, |(_, machine)| SimMachine::of(machine));
+        let refusal_us = started.promise.refusal_us();
+        cfg.start_refusal_us = refusal_us;
         let settings = MemberSettings {
             first_token: OWN_TOKENS + (nonce >> 2),
             timeouts: TIME_ALLOWED,
@@ -258,14 +240,17 @@ impl World {
             self.refinement.lose_data(&node.status(), meta.index);
         }
         self.refinement.restarted(&node.status())?;
-        let boot = Boot { generation: log.generation(), nonce };
+        let boot = Boot { generation: started.opened.log.generation(), nonce };
         let mut logic = Member::new(node, machine.reader(), settings);
         logic.trace.start();
-        member.process = Some(Process::started((logic, starting_point), boot, log, (&meta, machine), watch, time));
-        member.was_repaired = false;
+        member.process = Some(Process::started((logic, starting_point), boot, started, (&meta, machine), watch, time));
         let life = member.life;
         self.say(|| format!("{id} starts"));
-        self.open_registers(id)?;
+        self.open_registers(id);
+        self.plan_disk_work(id, DiskWork::RenewEnds, RENEW_US);
+        // The member's clock may be 20% slow.
+        self.plan_disk_work(id, DiskWork::LowerPromise, refusal_us * 5 / 4);
+        self.plan_check(id, disk_check::INTERVAL_US);
         self.schedule_dials(id);
         let first = self.rng.below(DISK_SPACE_REPORT_EVERY_US);
         self.at(now + first, WorldEvent::Measure { member: id, life });
@@ -276,45 +261,37 @@ impl World {
         self.input(id, MemberInput::Tick)
     }
 
-    /// Opens a member's log. Returns `None` if the member cannot start, temporarily or permanently.
-    fn open_log(&mut self, id: MemberId, nonce: u64) -> Result<Option<(SimLog, Recovered)>, SimViolation> {
+    /// Opens a member's directory. Returns `None` if the member cannot start, temporarily or permanently.
+    fn attempt_start(&mut self, id: MemberId, nonce: u64) -> Result<Option<StartedMember>, SimViolation> {
         let Some(member) = self.members.get_mut(&id).filter(|member| member.process.is_none() && !member.is_dead)
         else {
             return Ok(None);
         };
-        let may_fail = std::mem::take(&mut member.read_fails);
-        if may_fail {
-            member.storage.disk.fail_read_after(self.rng.below(READS_AT_START));
+        let storage = member.storage.clone();
+        if std::mem::take(&mut member.dies_at_start) {
+            storage.disk.crash_at(storage.disk.op_count() + 1 + self.rng.below(OPS_PER_START));
         }
-        let opened = member.storage.open(nonce);
-        member.storage.disk.heal_reads();
-        match opened {
-            Ok(found) => return Ok(Some(found)),
-            Err(_) if member.storage.disk.is_crashed() => {
-                let power = self.rng.chance(500);
-                member.storage.go_down(power, &mut self.rng);
+        if std::mem::take(&mut member.read_fails) {
+            storage.disk.fail_read_after(self.rng.below(READS_AT_START));
+            self.count("read error");
+        }
+        let outcome = self.start_from(&storage, nonce, &self.reachable_peers(id))?;
+        storage.disk.heal_reads();
+        let member = self.members.get_mut(&id).expect("it was there");
+        match outcome {
+            StartOutcome::Started(started) => return Ok(Some(*started)),
+            StartOutcome::Interrupted => {
+                let is_crashed = storage.disk.is_crashed();
+                storage.go_down(is_crashed && self.rng.chance(500), &mut self.rng);
                 member.give_up_copy();
-                self.count("crash inside recovery");
+                self.count(if is_crashed { "crash inside recovery" } else { "failed start" });
                 let back = self.rng.between(1_000, 300_000);
                 self.schedule_restart(id, back);
             }
-            Err(LogError::Io { .. }) if may_fail => {
-                member.storage.disk.process_crash();
-                self.count("read error");
-                self.schedule_restart(id, 100_000);
-            }
-            Err(LogError::Corrupt { .. }) if member.is_corrupt && !member.was_repaired => {
-                member.storage.disk.process_crash();
-                member.was_repaired = true;
-                self.repair(id)?;
-            }
-            Err(LogError::Corrupt { .. } | LogError::LostVote { .. }) if member.is_corrupt => {
+            StartOutcome::Refused => {
                 member.is_dead = true;
                 self.count("rot refused");
-                self.say(|| format!("{id} refuses to start: its disk is damaged"));
             }
-            Err(error) if error.verdict() == ErrorVerdict::Retry => self.schedule_restart(id, 200_000),
-            Err(error) => return Err(SimViolation(format!("I1 {id} cannot start again: {error}"))),
         }
         Ok(None)
     }
@@ -382,7 +359,7 @@ impl World {
     pub fn crash_in_recovery(&mut self, id: MemberId, power: bool) -> Result<(), SimViolation> {
         self.crash(id, power)?;
         if let Some(member) = self.members.get_mut(&id) {
-            member.storage.die_at_start(&mut self.rng);
+            member.dies_at_start = true;
         }
         Ok(())
     }
@@ -405,15 +382,17 @@ impl World {
         }
     }
 
-    /// Makes a dropped flush detectable. The log records the flush as durable in its newest metadata slot, and the
-    /// machine then loses power. The member must refuse to start.
+    /// Makes a dropped flush detectable. The member records the end of its log, and the machine then loses power. The
+    /// member must not start without the entries.
     pub(crate) fn lie_shows(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
-        if let Err(error) = process.log.seal_tail() {
-            return self.log_failed(id, &error);
+        if process.files.ends.renew().is_err() {
+            self.crash(id, false)?;
+            return self.restart(id);
         }
         member.is_lying = false;
+        (member.storage.is_damaged, member.storage.was_damaged) = (true, true);
         self.count("lying flush");
         self.crash(id, true)?;
         self.restart(id)
@@ -457,29 +436,5 @@ impl World {
         if let Some(member) = self.members.get_mut(&id) {
             member.storage.free_space();
         }
-    }
-
-    /// Corrupts durable data on a member's disk and restarts the member. The member must either refuse to start or
-    /// start with all of its data.
-    pub fn rot(&mut self, id: MemberId) -> Result<bool, SimViolation> {
-        let Some(member) = self.members.get_mut(&id) else { return Ok(false) };
-        let Some(process) = member.process.as_mut() else { return Ok(false) };
-        // Skip this fault while a flush is in flight. If the last batch is corrupted before it is recorded as durable,
-        // recovery treats it as a torn write and discards it. This is a known limitation.
-        if process.flushing.is_some() {
-            return Ok(false);
-        }
-        if let Err(error) = process.log.seal_tail() {
-            self.log_failed(id, &error)?;
-            return Ok(false);
-        }
-        self.crash(id, false)?;
-        if let Some(member) = self.members.get_mut(&id) {
-            let what = member.storage.rot(&mut self.rng);
-            member.is_corrupt = true;
-            self.count(what);
-        }
-        self.restart(id)?;
-        Ok(true)
     }
 }

@@ -27,6 +27,11 @@ impl AppliedCommand {
         self.events.iter().map(change).collect()
     }
 
+    /// The key versions that the next incremental checkpoint must hold.
+    pub fn versions(&self) -> impl Iterator<Item = KeyValue> {
+        self.events.iter().map(|event| event.kv.clone())
+    }
+
     /// Returns whether the session is now open. Call this only for a command that opens a session.
     pub fn opens_session(&self) -> bool {
         matches!(self.outcome, Ok(_) | Err(StateError::LeaseExists))
@@ -82,7 +87,7 @@ impl SimMachine {
         SimMachine::default()
     }
 
-    fn of(machine: Machine) -> SimMachine {
+    pub(crate) fn of(machine: Machine) -> SimMachine {
         SimMachine { hash: machine.state_hash(), state: StateWriter::new(machine) }
     }
 
@@ -108,12 +113,12 @@ impl SimMachine {
         self.state.reader()
     }
 
-    /// Replaces this state with a copy of `other`, so that existing readers see the new state.
-    pub fn install(&mut self, other: &SimMachine) {
+    /// Replaces this state with `other`, so that existing readers see the new state.
+    pub fn install(&mut self, other: Machine) {
+        self.hash = other.state_hash();
         let mut turn = self.state.turn();
-        drop(turn.replace(other.view().to_machine()));
+        drop(turn.replace(other));
         turn.publish();
-        self.hash = other.hash;
     }
 
     /// Applies the next entry.
@@ -167,17 +172,6 @@ impl SimMachine {
         };
         let found = self.view().range(&range).map(|found| found.kvs).unwrap_or_default();
         found.iter().map(|kv| (text(kv.key()), kv.create_revision())).collect()
-    }
-
-    /// Encodes the state as the snapshot chunks that members exchange.
-    pub fn chunks(&self) -> Vec<Bytes> {
-        self.view().snapshot_chunks(b"sim").collect()
-    }
-
-    /// # Errors
-    /// Fails if the chunks are corrupt.
-    pub fn restore(chunks: Vec<Bytes>) -> Result<SimMachine, String> {
-        Machine::restore(chunks).map(|restored| SimMachine::of(restored.machine)).map_err(|error| error.to_string())
     }
 }
 

@@ -7,6 +7,9 @@ use quorate_raft::types::{
     Entry, HardState, Index, MemberId, Membership, Payload, Record, Recovered, SnapshotMeta, Term, Token, WriteSeq,
 };
 
+use crate::starting::StartedMember;
+use crate::storage::Storage;
+
 /// An invariant violation. The text names the invariant, the members and the values involved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SimViolation(pub String);
@@ -104,23 +107,40 @@ impl DurableRecords {
         batch.iter().try_for_each(|(_, record)| self.follow(who, record))
     }
 
+    /// Applies a snapshot mark that the log has written without a request from the core.
+    fn advance_to(&mut self, who: MemberId, mark: Option<&SnapshotMeta>) -> Result<(), SimViolation> {
+        let Some(mark) = mark.filter(|mark| mark.index > self.snapshot.index) else { return Ok(()) };
+        if mark.term > self.hard.term {
+            self.hard = HardState { term: mark.term, vote: None };
+        }
+        self.follow(who, &Record::SnapshotMark(mark.clone()))
+    }
+
     fn equals(&self, found: &Recovered) -> bool {
         self.hard == found.hard && self.snapshot == found.snapshot && self.entries == found.entries
     }
 
     /// Checks that recovery found all durable records and nothing else, except possibly the entire batch that was in
     /// flight (I1, I5, I14). Updates `self` to match the recovered state.
-    pub fn check_recovered(
+    pub(crate) fn check_started(
         &mut self,
-        who: MemberId,
-        found: &Recovered,
+        storage: &Storage,
+        started: &StartedMember,
         under_way: &[(WriteSeq, Record)],
     ) -> Result<(), SimViolation> {
-        if self.equals(found) {
+        let (who, found, checkpoint) = (storage.member(), &started.opened.recovered, started.checkpoint());
+        // The log adopts a checkpoint that is ahead of it, and a repair gives up entries that a checkpoint covers.
+        let is_adopted = found.entries.is_empty() && found.snapshot == *checkpoint;
+        let is_covered = started.opened.state.is_some() && found.snapshot.index <= checkpoint.index;
+        let own_mark = (is_covered && (is_adopted || storage.was_damaged)).then_some(&found.snapshot);
+        let mut before = self.clone();
+        before.advance_to(who, own_mark)?;
+        if before.equals(found) {
+            *self = before;
             return Ok(());
         }
-        let before = self.clone();
         self.follow_all(who, under_way)?;
+        self.advance_to(who, own_mark)?;
         hold!(
             self.equals(found),
             "I1 the disk of {who} recovered {}; expected {}, or {} if the in-flight batch was written",

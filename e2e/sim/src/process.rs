@@ -5,18 +5,23 @@
 //! the process. All decisions about requests are left to the member.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
-use bytes::Bytes;
-use quorate_log::{Boot, ErrorVerdict, LogError};
+use quorate_datadir::checkpoints::Staged;
+use quorate_datadir::files::MemberFiles;
+use quorate_datadir::versions;
+use quorate_datadir::vote_promise::VotePromise;
+use quorate_log::{Boot, DiskDirectory, ErrorVerdict, Log, LogError};
 use quorate_member::checkpointing::LogBacklog;
-use quorate_member::sizing::{LogBytes, Sizing};
+use quorate_member::sizing::LogBytes;
 use quorate_member::{CallError, ForwardRefusal, Lessor, MemberEffect, MemberInput, PeerMessage};
 use quorate_raft::io::RaftEvent;
-use quorate_raft::types::{
-    ConfigId, Entry, Index, MemberId, Membership, Payload, Record, SnapshotMeta, Term, Time, Token, WriteSeq,
-};
+use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Membership, Payload, Record, Term, Time, Token, WriteSeq};
 use quorate_raft::wire::Msg;
+use quorate_register::DurableCopy;
+use quorate_state::ClusterVersion;
 
+use crate::checkpoints::CheckpointWriter;
 use crate::clients::Ticket;
 use crate::feeding::Fed;
 use crate::locks::LeaderQuery;
@@ -24,13 +29,10 @@ use crate::machine::SimMachine;
 use crate::net::{self, Damaged, Remembered};
 use crate::old_messages::RiskyMoment;
 use crate::oracle::{Oracle, SimViolation, hold};
-use crate::storage::SimLog;
+use crate::recorded_ends::EndsSample;
+use crate::threads::DiskWork;
 use crate::watch::{self, Watch};
 use crate::world::{World, WorldEvent};
-
-/// A snapshot transfer takes five times the message delay. The first delay counts in full, and each of the other four
-/// is capped at this value, so that the wait for a stalled receiver is counted only once.
-const SNAPSHOT_STEP_US_MAX: u64 = 100_000;
 
 /// Delay before a connection retransmits a lost message.
 const RESEND_US: (u64, u64) = (20_000, 300_000);
@@ -82,7 +84,21 @@ pub(crate) struct Process {
     pub(crate) boot: Boot,
     /// For each peer, the process start (`Boot`) from which this member accepts messages.
     pub(crate) admitted: BTreeMap<MemberId, Boot>,
-    pub(crate) log: SimLog,
+    pub(crate) log: Log<DiskDirectory>,
+    pub(crate) files: Arc<MemberFiles>,
+    pub(crate) promise: VotePromise,
+    /// `None` if the member has lost its registers.
+    pub(crate) registers: Option<DurableCopy<DiskDirectory>>,
+    /// The thread whose disk call hangs, and until when.
+    pub(crate) hang: Option<(DiskWork, u64)>,
+    pub(crate) ends_sample: Option<EndsSample>,
+    /// When the next check of the directory is due.
+    pub(crate) check_at: u64,
+    /// Whether the last check found damage in the log.
+    pub(crate) had_log_damage: bool,
+    /// The numbers of the first and the latest snapshot stream that this process has accepted.
+    pub(crate) first_stream: Option<u64>,
+    pub(crate) last_stream: u64,
     pub(crate) machine: SimMachine,
     pub(crate) watch: Watch,
     /// The term at the applied index. Snapshots record this term together with `applied_config`.
@@ -97,17 +113,16 @@ pub(crate) struct Process {
     /// The sequence number of the last log write that this process made as leader.
     pub(crate) led_upto: WriteSeq,
     pub(crate) held: VecDeque<(WriteSeq, MemberId, Msg)>,
-    pub(crate) staged: Option<(SnapshotMeta, SimMachine)>,
+    pub(crate) staged: Option<Staged>,
     /// When this process became leader, or when the set of voters last changed under its leadership.
     pub(crate) led_since: Option<u64>,
     /// When the simulator first saw that the volume was nearly full.
     pub(crate) low_since: Option<u64>,
     /// Whether a check is scheduled for the end of the leader lease.
     pub(crate) watches_lease: bool,
-    pub(crate) installing: Option<(SnapshotMeta, SimMachine)>,
+    pub(crate) installing: Option<Staged>,
     pub backlog: LogBacklog,
-    /// Whether the engine is writing a checkpoint.
-    pub(crate) persisting: bool,
+    pub(crate) checkpoints: CheckpointWriter,
     /// The highest clock reading so far. If the clock jumps back, the process keeps using this value until the clock
     /// catches up.
     pub(crate) latest: Time,
@@ -140,15 +155,11 @@ impl Process {
         self.first_read_index.is_some_and(|index| index <= self.machine.applied())
     }
 
-    /// Returns the state at the applied index, with its snapshot metadata.
-    fn image(&self) -> (SnapshotMeta, SimMachine) {
-        let meta = SnapshotMeta {
-            index: self.machine.applied(),
-            term: self.applied_term,
-            config: self.applied_config.1.clone(),
-            config_at: self.applied_config.0,
-        };
-        (meta, self.machine.clone())
+    /// Records a new cluster version. A failure is not fatal, because the version is also in the log.
+    pub(crate) fn keep_version(&self, agreed: ClusterVersion, before: ClusterVersion) {
+        if agreed > before {
+            let _ = versions::keep(&self.files.small.cluster_version, agreed);
+        }
     }
 }
 
@@ -232,7 +243,7 @@ impl World {
                 process.watch.after(latest, process.member.node())?;
             }
         }
-        self.maybe_persist(id)?;
+        self.maybe_checkpoint(id);
         self.start_flush(id);
         self.watch_lease(id);
         self.plan_wake(id);
@@ -246,7 +257,7 @@ impl World {
         inputs: &mut VecDeque<MemberInput>,
     ) -> Result<(), SimViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
-        let persisted = member.storage.engine.0.index;
+        let persisted = member.storage.checkpoint_index;
         let Some(process) = member.process.as_mut() else { return Ok(()) };
         match effect {
             MemberEffect::Write { seq, record } => {
@@ -293,9 +304,11 @@ impl World {
                     process.has_sent_snapshot = true;
                     process.fed.remove(&to);
                 }
-                self.send_snapshot(id, to, term, inputs)?;
+                if !self.send_snapshot(id, to, term) {
+                    inputs.push_back(MemberInput::SnapshotSent { to, index: 0, ok: false });
+                }
             }
-            MemberEffect::Install { meta } => self.install(id, meta)?,
+            MemberEffect::Install { meta } => self.install(id, &meta)?,
             MemberEffect::Event(event) => self.core_event(id, event)?,
         }
         Ok(())
@@ -505,7 +518,10 @@ impl World {
             if entry.index <= process.machine.applied() {
                 continue;
             }
+            let version = process.machine.version();
             let done = process.machine.apply(&entry);
+            process.keep_version(process.machine.version(), version);
+            process.checkpoints.changes.extend(done.iter().flat_map(|done| done.versions()));
             process.applied_term = entry.term;
             if let Payload::Config(config) = &entry.payload {
                 let at = ConfigId { incarnation: 1, term: entry.term, index: entry.index };
@@ -532,7 +548,7 @@ impl World {
         self.ask_replication(id, written)
     }
 
-    fn note_applied(&mut self, id: MemberId) {
+    pub(crate) fn note_applied(&mut self, id: MemberId) {
         let Some(member) = self.members.get_mut(&id) else { return };
         let applied = member.process.as_ref().map_or(0, |process| process.machine.applied());
         member.highest_applied = member.highest_applied.max(applied);
@@ -610,6 +626,7 @@ impl World {
         }
         let upto = batch.last().expect("a batch is not empty").0;
         process.written = upto;
+        let _ = process.files.ends.log.publish(process.log.durable_end());
         let bytes =
             LogBytes::of_batch(batch.iter().map(|(_, record)| record), process.log.consumed_bytes() - consumed_bytes);
         process.backlog.append(process.log.last_index(), bytes);
@@ -651,7 +668,7 @@ impl World {
         let Some(process) = self.process(id) else { return Ok(()) };
         let done = match draw {
             0 => process.log.do_background_work().map(|_| ()),
-            1 => process.log.seal_tail(),
+            1 => process.log.prepare_next_segment(),
             _ => Ok(()),
         };
         match done {
@@ -660,204 +677,32 @@ impl World {
         }
     }
 
-    /// Terminates the process after a failed flush. The machine keeps running.
+    /// Terminates the process after an error of its log.
     pub(crate) fn log_failed(&mut self, id: MemberId, error: &LogError) -> Result<(), SimViolation> {
+        let storage = &self.members[&id].storage;
+        self.say(|| format!("the log of {id} fails: {error}"));
+        match error {
+            _ if storage.disk.is_crashed() => self.end_if_crashed(id),
+            LogError::Vanished { .. } if storage.was_damaged => self.exit_after_failure(id, "vanished log file"),
+            LogError::Io { operation, source, .. } => {
+                // A full disk must not be fatal: space for essential records is reserved, and other writes wait.
+                hold!(!quorate_log::is_shortage(source), "I18 {id} exits because its disk is full: {error}");
+                self.exit_after_failure(id, if *operation == "writing" { "write error" } else { "fsync error" })
+            }
+            _ => Err(SimViolation(format!("I1 the log of {id} rejects a write from the Raft node: {error}"))),
+        }
+    }
+
+    /// Terminates the process after a disk error of this class. The machine keeps running, unless it has crashed.
+    pub(crate) fn exit_after_failure(&mut self, id: MemberId, class: &'static str) -> Result<(), SimViolation> {
+        if self.members[&id].storage.disk.is_crashed() {
+            return self.end_if_crashed(id);
+        }
         let back = self.rng.between(1_000, 2_000_000);
         self.schedule_restart(id, back);
-        if self.members.get(&id).is_some_and(|member| member.storage.disk.is_crashed()) {
-            self.count("crash inside a write");
-            let power = self.rng.chance(500);
-            return self.crash(id, power);
-        }
-        let LogError::Io { operation, source, .. } = error else {
-            return Err(SimViolation(format!("I1 the log of {id} rejects a write from the Raft node: {error}")));
-        };
-        // A full disk must not be fatal: space for essential records is reserved, and other writes wait for free space.
-        let is_full = quorate_log::is_shortage(source);
-        hold!(!is_full, "I18 {id} exits because its disk is full: {error}");
-        self.count(if *operation == "writing" { "write error" } else { "fsync error" });
+        self.count(class);
         self.input(id, MemberInput::WriteFailed)?;
         self.crash(id, false)
-    }
-
-    /// Starts a checkpoint if one is due and every applied entry is durable in the local log. The member keeps running
-    /// while the checkpoint is written.
-    fn maybe_persist(&mut self, id: MemberId) -> Result<(), SimViolation> {
-        let every = self.shape.persist_every;
-        let (low, high) = self.shape.persist_us;
-        let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
-        let Some(process) = member.process.as_mut() else { return Ok(()) };
-        let applied = process.machine.applied();
-        let checkpointed = member.storage.engine.0.index;
-        process.backlog.cover(checkpointed);
-        let is_log_due = |sizing: Sizing| process.backlog.up_to(applied).disk >= sizing.checkpoint_after.disk;
-        let due = (applied >= checkpointed + every
-            || (applied > checkpointed && member.storage.sizing().is_some_and(is_log_due)))
-            && applied <= process.member.node().durable_index();
-        if !due || process.persisting || process.installing.is_some() {
-            return Ok(());
-        }
-        let (image, life) = (process.image(), member.life);
-        if high == 0 {
-            return self.persisted(id, life, image);
-        }
-        process.persisting = true;
-        let wait = self.rng.between(low, high);
-        self.at(self.now + wait, WorldEvent::Persisted { member: id, life, image: Box::new(image) });
-        Ok(())
-    }
-
-    /// Handles a completed checkpoint.
-    pub(crate) fn persisted(
-        &mut self,
-        id: MemberId,
-        life: u64,
-        image: (SnapshotMeta, SimMachine),
-    ) -> Result<(), SimViolation> {
-        let Some(member) = self.members.get_mut(&id).filter(|m| m.life == life) else { return Ok(()) };
-        let Some(process) = member.process.as_mut() else { return Ok(()) };
-        process.persisting = false;
-        let meta = image.0.clone();
-        if process.installing.is_some() || meta.index < member.storage.engine.0.index {
-            // Discard this checkpoint, because a snapshot that is installed or being installed supersedes it.
-            return Ok(());
-        }
-        let disk_term = member.durable.term_at(meta.index);
-        hold!(
-            disk_term == Some(meta.term) || meta.index < member.durable.snapshot.index,
-            "I1 the engine of {id} would persist {} of term {}, its disk holds {disk_term:?}",
-            meta.index,
-            meta.term
-        );
-        member.storage.engine = image;
-        self.count("checkpoints");
-        self.input(id, MemberInput::Persisted { meta })
-    }
-
-    // Sending and installing snapshots.
-
-    fn send_snapshot(
-        &mut self,
-        id: MemberId,
-        to: MemberId,
-        term: Term,
-        inputs: &mut VecDeque<MemberInput>,
-    ) -> Result<(), SimViolation> {
-        let member = &self.members[&id];
-        let Some(process) = member.process.as_ref() else { return Ok(()) };
-        let (meta, machine) = process.image();
-        let (mut image, life, boot) = ((meta, machine.chunks()), member.life, process.boot);
-        let mut copies = self.net.deliveries(id, to, self.now);
-        if copies.is_empty() {
-            inputs.push_back(MemberInput::SnapshotSent { to, index: image.0.index, ok: false });
-            return Ok(());
-        }
-        self.count("snapshots sent");
-        copies.extend(self.late_snapshot_delay());
-        let is_whole = !self.net.is_damaging();
-        if !is_whole {
-            self.damage_chunks(&mut image.1)?;
-        }
-        for delay in copies {
-            let image = Box::new(image.clone());
-            let travel = delay + 4 * delay.min(SNAPSHOT_STEP_US_MAX);
-            self.at(self.now + travel, WorldEvent::SnapshotArrives { from: id, to, term, life, boot, is_whole, image });
-        }
-        Ok(())
-    }
-
-    /// Corrupts or drops one snapshot chunk.
-    fn damage_chunks(&mut self, chunks: &mut Vec<Bytes>) -> Result<(), SimViolation> {
-        let at = usize::try_from(self.rng.below(chunks.len() as u64)).expect("an index fits");
-        if chunks.len() > 1 && self.rng.chance(300) {
-            chunks.remove(at);
-        } else {
-            let mut bytes = chunks[at].to_vec();
-            let place = usize::try_from(self.rng.below(bytes.len().max(1) as u64)).expect("a length fits");
-            if let Some(byte) = bytes.get_mut(place) {
-                *byte ^= 1 << self.rng.below(8);
-            }
-            chunks[at] = Bytes::from(bytes);
-        }
-        hold!(SimMachine::restore(chunks.clone()).is_err(), "I13 a damaged snapshot was accepted as valid");
-        Ok(())
-    }
-
-    pub(crate) fn snapshot_arrives(
-        &mut self,
-        from: MemberId,
-        to: MemberId,
-        term: Term,
-        life: u64,
-        is_whole: bool,
-        image: (SnapshotMeta, Vec<Bytes>),
-    ) -> Result<(), SimViolation> {
-        let (meta, chunks) = image;
-        // If chunks are corrupt or missing, the receiver keeps its current state.
-        let machine = match SimMachine::restore(chunks) {
-            Ok(machine) => machine,
-            Err(error) => {
-                hold!(!is_whole, "I13 a snapshot from {from}: {error}");
-                self.count("damaged snapshot refused");
-                return self.snapshot_failed(from, life, to, meta.index);
-            }
-        };
-        hold!(machine.applied() == meta.index, "I3 a snapshot at {} holds {}", meta.index, machine.applied());
-        let arrived = match self.process(to) {
-            // Stage the received snapshot. If another snapshot is already being installed, that installation keeps its
-            // own staged state, and the Raft node ignores the new snapshot.
-            Some(process) => {
-                process.staged = Some((meta.clone(), machine));
-                true
-            }
-            None => false,
-        };
-        if arrived {
-            self.input(to, MemberInput::SnapshotReady { from, term, meta: meta.clone() })?;
-        }
-        if self.alive(from, life).is_some() {
-            self.input(from, MemberInput::SnapshotSent { to, index: meta.index, ok: arrived })?;
-        }
-        Ok(())
-    }
-
-    /// Starts installing the staged snapshot.
-    fn install(&mut self, id: MemberId, meta: SnapshotMeta) -> Result<(), SimViolation> {
-        let wait = self.rng.between(100, 30_000);
-        let now = self.now;
-        let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
-        let life = member.life;
-        let Some(process) = member.process.as_mut() else { return Ok(()) };
-        let commit = process.member.node().commit();
-        hold!(meta.index > commit, "I1 {id} installs a snapshot at {}, it has committed {commit}", meta.index);
-        let staged = process.staged.take();
-        hold!(
-            staged.as_ref().is_some_and(|(staged, _)| *staged == meta),
-            "I13 {id} installs {meta:?}, staged is another"
-        );
-        process.installing = staged;
-        self.at(now + wait, WorldEvent::Installed { member: id, life, index: meta.index });
-        Ok(())
-    }
-
-    /// Handles a snapshot installation that has become durable.
-    pub(crate) fn installed(&mut self, id: MemberId, life: u64, index: Index) -> Result<(), SimViolation> {
-        let Some(member) = self.members.get_mut(&id).filter(|m| m.life == life) else { return Ok(()) };
-        let Some(process) = member.process.as_mut() else { return Ok(()) };
-        let Some((meta, image)) = process.installing.take() else { return Ok(()) };
-        process.to_apply.retain(|entry| entry.index > index);
-        process.machine.install(&image);
-        let overview = process.machine.reader().overview();
-        process.applied_term = meta.term;
-        process.applied_config = (meta.config_at, meta.config.clone());
-        let hash = image.hash();
-        member.storage.engine = (meta, image);
-        self.oracle.applied(id, index, hash)?;
-        self.count("snapshots installed");
-        self.note_applied(id);
-        self.watchers_jump(id);
-        self.answer_reads(id)?;
-        self.input(id, MemberInput::Installed { overview })
     }
 
     // Request outcomes.

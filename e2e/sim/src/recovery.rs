@@ -2,11 +2,14 @@
 //!
 //! The check works on copies of the disks after a simulated power loss, so it does not affect the run itself.
 
+use quorate_datadir::checkpoints::Snapshots;
+use quorate_datadir::layout::{CHECKPOINTS, LOG};
 use quorate_log::faulty::Survival;
-use quorate_log::{SalvagedLog, salvage_log};
+use quorate_log::{DiskDirectory, SalvagedLog, salvage_log};
 use quorate_member::salvage::{position, salvage};
 use quorate_state::{KeyRange, KeyValue, KeyValueFields, Machine, Range, RestorePlan, StateError, View};
 
+use crate::machine::SimMachine;
 use crate::oracle::{SimViolation, hold};
 use crate::world::{SimMember, World};
 
@@ -38,9 +41,12 @@ impl World {
     fn recover(&self, member: &SimMember) -> Result<(), SimViolation> {
         let failed =
             |error: &dyn std::fmt::Display| SimViolation(format!("I1 recovery rejects an intact disk: {error}"));
-        let mut disk = member.storage.disk.fork(self.now);
-        disk.power_loss(Survival::Subset);
-        let mut expected = member.storage.engine.1.clone();
+        let dir = member.storage.fork_after(Survival::Subset, self.now).disk.root();
+        let mut disk = DiskDirectory::read_only(&dir.join(LOG)).map_err(|error| failed(&error))?;
+        let loaded = Snapshots::open(dir.join(CHECKPOINTS)).map_err(|error| failed(&error))?.loaded;
+        let mut expected = loaded.map_or_else(SimMachine::new, |(_, machine)| SimMachine::of(machine));
+        let durable = member.storage.checkpoint_index;
+        hold!(expected.applied() >= durable, "I1 the durable checkpoint at index {durable} cannot be loaded");
         let SalvagedLog { owner, log, loss, .. } =
             salvage_log(&mut disk, position(&expected.view().to_machine())).map_err(|error| failed(&error))?;
         hold!(

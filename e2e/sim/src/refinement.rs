@@ -124,6 +124,15 @@ impl Refinement {
         Ok(())
     }
 
+    /// Sets the checkpoint from which a member is about to start, which the caller has verified to be committed. It can
+    /// differ from the last one that the core knew: a crash can precede the report, and a repair can replace it.
+    pub(crate) fn load_checkpoint(&mut self, member: MemberId, index: Index, term: Term) {
+        let id = number(member);
+        let leader = self.spec.sent.leaders.get(&term);
+        let checkpoint = leader.map_or(&self.spec.member(id).checkpoint, |sent| &sent.log).prefix(index);
+        self.spec.members[usize::from(id)].checkpoint = checkpoint;
+    }
+
     /// A member must start with its durable state and some of its unflushed writes.
     pub fn restarted(&mut self, status: &Status) -> Result<(), SimViolation> {
         let id = number(status.id);
@@ -176,7 +185,10 @@ impl Refinement {
                 self.accept_read(id, self.read_requests[&(number(*from), *ctx)])
             }
             // A snapshot can be reported as a checkpoint before it is reported as installed.
-            Input::Persisted { meta } if meta.index > member.checkpoint.last_index() && member.installing.is_none() => {
+            Input::Persisted { meta }
+                if meta.index > member.checkpoint.last_index()
+                    && member.installing.as_ref().is_none_or(|snapshot| meta.index < snapshot.last_index()) =>
+            {
                 self.act(id, SpecAction::Checkpoint(meta.index))
             }
             Input::Installed { .. } => self.act(id, SpecAction::FinishInstall),

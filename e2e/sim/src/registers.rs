@@ -1,4 +1,4 @@
-//! Simulates quorum registers alongside Raft. Each member stores its register copy on a separate disk, and clients read
+//! Simulates quorum registers alongside Raft. Each member stores its register copy on its volume, and clients read
 //! and write through any member. Each register epoch, which defines the set of members with a copy, is an entry in the
 //! Raft log.
 //!
@@ -11,20 +11,20 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use quorate_checker::registers::{self, RegisterCall, RegisterEnd};
-use quorate_log::faulty::Survival;
-use quorate_log::{Boot, FaultyDisk};
+use quorate_log::{Boot, DiskDirectory};
 use quorate_member::{MemberInput, Proposal, decode_proposal, encode_proposal};
 use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, MemberId, Payload, Time};
 use quorate_register::{
-    Ask, Done, DurableCopy, Epoch, EpochRequest, Operation, RegisterOwner, RegisterRequest, RegisterTransfer, Reply,
-    Tag, Task, Unreached, epoch,
+    Ask, Done, DurableCopy, Epoch, EpochRequest, Operation, RegisterRequest, RegisterTransfer, Reply, Tag, Task,
+    Unreached, epoch,
 };
 use quorate_state::{Command, Feature, View};
 
 use crate::oracle::{SimViolation, hold};
 use crate::process::TokenPurpose;
 use crate::rng::Rng;
+use crate::threads::DiskWork;
 use crate::world::{World, WorldEvent};
 
 const KEYS: [&str; 2] = ["a", "b"];
@@ -42,7 +42,35 @@ const STOPPED_US: u64 = 10_000;
 const SKEW_US: u64 = 700_000;
 /// Once all faults are healed, every register must be readable within this time.
 const READABLE_US: u64 = 20_000_000;
-const BYTES_MAX: u64 = 1 << 20;
+pub(crate) const BYTES_MAX: u64 = 1 << 20;
+/// The pause before the file is written again after a disk error.
+const REWRITE_US: u64 = 1_000_000;
+
+/// The epoch of a register copy, and the tag of each register.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RegisterTags {
+    epoch: u64,
+    tags: [Tag; KEYS.len()],
+}
+
+impl RegisterTags {
+    pub(crate) fn of(durable_copy: &DurableCopy<DiskDirectory>) -> RegisterTags {
+        let mut copy = durable_copy.state().clone();
+        let tags = KEYS.map(|key| {
+            let asked =
+                EpochRequest { epoch: copy.epoch().clone(), question: RegisterRequest::Tag { key: key.into() } };
+            match copy.take(&asked, 0, &mut Vec::new()) {
+                Reply::Holds(stamped) => stamped.tag,
+                other => unreachable!("a copy answers {other:?} in its own epoch"),
+            }
+        });
+        RegisterTags { epoch: copy.epoch().number, tags }
+    }
+
+    pub(crate) fn includes(&self, earlier: &RegisterTags) -> bool {
+        self.epoch >= earlier.epoch && self.tags.iter().zip(&earlier.tags).all(|(tag, earlier)| tag >= earlier)
+    }
+}
 
 #[derive(Clone, Debug)]
 pub(crate) enum RegisterEvent {
@@ -63,14 +91,11 @@ pub(crate) struct AskUnderway {
     ask: Ask,
 }
 
-/// The register copy of one member.
-#[derive(Debug)]
+/// The thread that serves the register copy of one member.
+#[derive(Debug, Default)]
 struct SimRegisterWorker {
-    disk: FaultyDisk,
-    /// `None` while the member is down. It stays `None` permanently once the member's volume has been replaced.
-    durable_copy: Option<DurableCopy<FaultyDisk>>,
-    /// Whether the copy's file exists. If it does, the copy may have acknowledged requests.
-    has_file: bool,
+    /// False while the member is down, and permanently once its volume has been replaced or its registers are lost.
+    is_serving: bool,
     /// The newest register epoch that this member knows.
     epoch: Arc<Epoch>,
     /// The newest register epoch from the Raft log that this copy has stored durably.
@@ -158,47 +183,17 @@ impl SimRegisters {
         self.numbers
     }
 
-    fn open(&mut self, id: MemberId) -> Result<(), SimViolation> {
-        let (disk_seed, salt) = (self.rng.next_u64(), self.rng.next_u64());
-        let worker = self.workers.entry(id).or_insert_with(|| SimRegisterWorker {
-            disk: FaultyDisk::new(disk_seed),
-            durable_copy: None,
-            has_file: false,
-            epoch: Arc::default(),
-            durable_epoch: 0,
-            waiting: Vec::new(),
-            flushing: Vec::new(),
-            transfer: None,
-        });
-        let owner = RegisterOwner { cluster_id: 1, member_id: id.0, salt };
-        let durable_copy = DurableCopy::open(worker.disk.clone(), owner, BYTES_MAX, !worker.has_file);
-        let durable_copy = durable_copy.map_err(|error| SimViolation(format!("I1 {id} does not find {error}")))?;
-        // Until it receives a message from a leader, the member knows only the register epoch stored on its disk.
-        (worker.has_file, worker.durable_epoch, worker.epoch) = (true, 0, durable_copy.state().epoch().clone());
-        worker.durable_copy = Some(durable_copy);
-        Ok(())
-    }
-
-    /// Crashes a copy. A write in flight stops at a random disk operation and is not acknowledged.
-    fn close(&mut self, id: MemberId, power: bool) {
-        let Some(worker) = self.workers.get_mut(&id) else { return };
-        let under_way: Vec<EpochRequest> = worker.flushing.drain(..).map(|question| question.ask.asked).collect();
-        if let Some(mut durable_copy) = worker.durable_copy.take().filter(|_| !under_way.is_empty()) {
-            worker.disk.crash_at(worker.disk.op_count() + 1 + self.rng.below(3));
-            let _ = durable_copy.answer(&under_way);
-        }
-        worker.waiting.clear();
-        worker.transfer = None;
-        let survivals = [Survival::Nothing, Survival::Subset, Survival::Everything];
-        match self.rng.pick(&survivals).filter(|_| power) {
-            Some(survival) => worker.disk.power_loss(*survival),
-            None => worker.disk.process_crash(),
-        }
+    /// Crashes a copy, and returns the requests of the write in flight.
+    pub(crate) fn close(&mut self, id: MemberId) -> Vec<EpochRequest> {
+        let Some(worker) = self.workers.get_mut(&id) else { return Vec::new() };
+        let under_way = worker.flushing.drain(..).map(|question| question.ask.asked).collect();
+        *worker = SimRegisterWorker { epoch: worker.epoch.clone(), ..SimRegisterWorker::default() };
         let lost: BTreeSet<u64> = self.calls.iter().filter(|(_, call)| call.at == id).map(|(id, _)| *id).collect();
         self.calls.retain(|number, _| !lost.contains(number));
         for client in self.clients.iter_mut().filter(|one| one.is_some_and(|(call, _)| lost.contains(&call))) {
             *client = None;
         }
+        under_way
     }
 
     /// Reports a call's outcome to its client, unless the client has timed out.
@@ -237,17 +232,29 @@ impl World {
     }
 
     /// Opens the copy of a newly started member. A member whose volume was replaced serves no registers.
-    pub(crate) fn open_registers(&mut self, id: MemberId) -> Result<(), SimViolation> {
-        let Some(member) = self.members.get(&id).filter(|member| !member.is_gone()) else { return Ok(()) };
-        let life = member.life;
-        let Some(registers) = self.registers.as_mut() else { return Ok(()) };
-        registers.open(id)?;
+    pub(crate) fn open_registers(&mut self, id: MemberId) {
+        let Some(member) = self.members.get(&id).filter(|member| !member.is_gone()) else { return };
+        let Some(registers) = self.registers.as_mut() else { return };
+        let (life, copy) = (member.life, member.process.as_ref().and_then(|process| process.registers.as_ref()));
+        // Until it receives a message from a leader, the member knows only the register epoch stored on its disk.
+        let epoch = copy.map(|copy| copy.state().epoch().clone()).unwrap_or_default();
+        registers
+            .workers
+            .insert(id, SimRegisterWorker { is_serving: copy.is_some(), epoch, ..SimRegisterWorker::default() });
         self.register_later(0, RegisterEvent::PeriodicCheck { member: id, life });
-        Ok(())
     }
 
-    pub(crate) fn close_registers(&mut self, id: MemberId, power: bool) {
-        self.registers.iter_mut().for_each(|registers| registers.close(id, power));
+    /// Writes the register file from memory, and tries again later if that fails.
+    pub(crate) fn rewrite_registers(&mut self, id: MemberId) {
+        let Some(process) = self.process(id) else { return };
+        let Some(copy) = process.registers.as_mut() else { return };
+        match process.files.rewrite_registers(copy).ok().and(copy.durable_end()) {
+            Some(end) => {
+                let _ = process.files.ends.registers.publish(end);
+                self.count("register file rewritten");
+            }
+            None => self.plan_disk_work(id, DiskWork::Registers, REWRITE_US),
+        }
     }
 
     pub(crate) fn register_event(&mut self, event: RegisterEvent) -> Result<(), SimViolation> {
@@ -288,7 +295,7 @@ impl World {
     fn register_asked(&mut self, question: AskUnderway) {
         let id = question.ask.to;
         let Some(registers) = self.registers.as_mut() else { return };
-        let Some(worker) = registers.workers.get_mut(&id).filter(|worker| worker.durable_copy.is_some()) else {
+        let Some(worker) = registers.workers.get_mut(&id).filter(|worker| worker.is_serving) else {
             return;
         };
         worker.waiting.push(question);
@@ -301,25 +308,35 @@ impl World {
         let Some(worker) = registers.workers.get_mut(&id) else { return };
         if worker.flushing.is_empty() && !worker.waiting.is_empty() {
             worker.flushing = std::mem::take(&mut worker.waiting);
-            let took = registers.rng.between(FLUSH_US.0, FLUSH_US.1);
+            let took = registers.rng.between(FLUSH_US.0, FLUSH_US.1) + self.hang_us(id, DiskWork::Registers);
             self.register_later(took, RegisterEvent::Flushed { member: id, life });
         }
     }
 
     fn registers_flushed(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
-        let Some(boot) = self.alive(id, life).map(|process| process.boot) else { return Ok(()) };
+        let Some(member) = self.members.get_mut(&id).filter(|member| member.life == life) else { return Ok(()) };
+        let Some(process) = member.process.as_mut() else { return Ok(()) };
         let worker = self.registers.as_mut().and_then(|registers| registers.workers.get_mut(&id));
-        let Some((worker, mut durable_copy)) =
-            worker.and_then(|worker| worker.durable_copy.take().map(|durable_copy| (worker, durable_copy)))
-        else {
-            return Ok(());
-        };
+        let (Some(worker), Some(copy)) = (worker, process.registers.as_mut()) else { return Ok(()) };
         let questions = std::mem::take(&mut worker.flushing);
         let asked: Vec<EpochRequest> = questions.iter().map(|question| question.ask.asked.clone()).collect();
-        let replies = durable_copy.answer(&asked);
-        worker.learn(durable_copy.state().epoch());
-        worker.durable_copy = Some(durable_copy);
-        let replies = replies.map_err(|error| SimViolation(format!("I18 {id} cannot write {error}")))?;
+        let (boot, failures, had_failed) =
+            (process.boot, member.storage.disk.failure_count(), copy.durable_end().is_none());
+        let replies = match copy.answer(&asked) {
+            Ok(replies) => {
+                let _ = copy.durable_end().map(|end| process.files.ends.registers.publish(end));
+                member.storage.registers = RegisterTags::of(copy);
+                worker.learn(copy.state().epoch());
+                replies
+            }
+            Err(_) if had_failed => Vec::new(),
+            Err(error) => {
+                hold!(member.storage.explains_failure(failures), "I18 {id} cannot write {error}");
+                self.plan_disk_work(id, DiskWork::Registers, REWRITE_US);
+                self.end_if_crashed(id)?;
+                Vec::new()
+            }
+        };
         for (AskUnderway { call, from, ask, .. }, reply) in questions.into_iter().zip(replies) {
             self.post(id, from, &RegisterEvent::Replied { call, from: id, to: from, boot, round: ask.round, reply });
         }
@@ -348,7 +365,7 @@ impl World {
 
     /// Whether the registers would survive the permanent loss of this member.
     pub(crate) fn registers_outlive(&self, id: MemberId) -> bool {
-        let left = self.members.iter().filter(|(other, member)| **other != id && !member.is_gone());
+        let left = self.members.iter().filter(|(other, member)| **other != id && !member.may_be_lost());
         self.registers.is_none() || self.newest_epoch().1.outlives(&left.map(|(id, _)| *id).collect())
     }
 

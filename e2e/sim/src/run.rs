@@ -144,10 +144,15 @@ pub fn run(seed: u64, options: &Options) -> RunOutcome {
     let profile = options.profile.unwrap_or(profile);
     let mut shape = faults::shape(&mut rng, profile);
     shape.clients = shape.clients.min(options.clients_max.unwrap_or(u64::MAX));
+    let registers = registers(seed, options);
+    if registers.is_some() {
+        // Registers accept new data only while 32 MiB are free.
+        shape.volume_bytes = shape.volume_bytes.map(|bytes| bytes + (48 << 20));
+    }
     let mut world = World::new(rng.next_u64(), shape);
     world.trace = options.trace;
     world.old_messages.are_replayed = true;
-    world.registers = registers(seed, options);
+    world.registers = registers;
     let started = world.now;
     let until = started + rng.between(FAULTY_US.0, FAULTY_US.1);
     let until = until.min(options.faults_until_us.map_or(u64::MAX, |us| started + us));
@@ -220,7 +225,7 @@ pub(crate) fn heal(world: &mut World, rng: &mut Rng) -> Result<(), SimViolation>
     // member necessary for a quorum. For example, if one of three voters is removed while another fails, no leader can
     // be elected.
     let config = world.config().clone();
-    let dead = config.voters.iter().filter(|id| world.is_dead(**id)).count();
+    let dead = config.voters.iter().filter(|id| world.is_dead(**id) || world.is_damaged(**id)).count();
     let may_spare = config.voters.len() >= 3 && !config.is_joint() && dead == 0 && world.is_config_settled();
     let spare = config.voters.iter().copied().find(|_| may_spare && rng.chance(200));
     let spare = spare.filter(|id| world.registers_outlive(*id));

@@ -1,40 +1,36 @@
-//! A member's durable state: the production log on a simulated disk, and the engine's last checkpoint.
+//! A member's simulated volume, which holds its data directory, and what the oracle knows about that volume.
 
+use quorate_datadir::start;
 use quorate_log::faulty::Survival;
-use quorate_log::{DirectoryOwner, FaultyDisk, Log, LogError, Options, Repair, RepairStatus};
+use quorate_log::{DirectoryOwner, DiskDirectory, FaultyDisk, Log, LogError, Options};
 use quorate_member::sizing::{MemberLimits, Sizing};
-use quorate_raft::types::{MemberId, Record, Recovered, SnapshotMeta, WriteSeq};
+use quorate_raft::types::{Index, MemberId, SnapshotMeta};
 
-use crate::machine::SimMachine;
+use crate::registers::RegisterTags;
 use crate::rng::Rng;
 
 const CLUSTER_ID: u64 = 0x51;
-/// The maximum number of disk operations in one log append. It covers writing and flushing the batch and the metadata
-/// slot, rotating the segment, and deleting old segments.
-const OPS_PER_APPEND: u64 = 9;
-/// Approximate number of disk operations at startup.
-const OPS_PER_START: u64 = 12;
-const META_NAME: &str = "meta";
-const SECTOR_BYTES: usize = 512;
-const BLOCK_BYTES: u64 = 4096;
 
-/// A log on a simulated disk.
-pub type SimLog = Log<FaultyDisk>;
-
-#[derive(Debug)]
+/// Clones share their disk. See [`Storage::fork`] for an independent copy.
+#[derive(Clone, Debug)]
 pub struct Storage {
     pub disk: FaultyDisk,
     identity: DirectoryOwner,
-    bootstrap: SnapshotMeta,
+    pub(crate) bootstrap: SnapshotMeta,
     segment_bytes: u64,
     volume_bytes: Option<u64>,
     /// Whether another program has taken all free space.
     pub is_filled: bool,
-    exists: bool,
-    /// The disk operation at which the next start crashes.
-    dies_at: Option<u64>,
-    /// The engine's last checkpoint and its log position.
-    pub engine: (SnapshotMeta, SimMachine),
+    /// Whether a start has succeeded on this volume.
+    pub(crate) has_run: bool,
+    /// Whether damage was ever injected.
+    pub(crate) was_damaged: bool,
+    /// Whether no check has passed since then, so that the member may refuse to start.
+    pub(crate) is_damaged: bool,
+    /// The index of the last checkpoint that was loaded, or reported as durable.
+    pub(crate) checkpoint_index: Index,
+    /// The state of the registers that was last reported as durable.
+    pub(crate) registers: RegisterTags,
 }
 
 impl Storage {
@@ -43,31 +39,37 @@ impl Storage {
         Storage {
             disk: FaultyDisk::new(rng.next_u64()),
             identity: DirectoryOwner { cluster_id: CLUSTER_ID, member_id: id.0, incarnation: 1 },
-            engine: (bootstrap.clone(), SimMachine::new()),
             bootstrap,
             segment_bytes,
             volume_bytes,
             is_filled: false,
-            exists: false,
-            dies_at: None,
+            has_run: false,
+            was_damaged: false,
+            is_damaged: false,
+            checkpoint_index: 0,
+            registers: RegisterTags::default(),
         }
     }
 
     /// Returns a copy of the whole volume.
     pub fn fork(&self, seed: u64) -> Storage {
+        self.fork_after(Survival::Everything, seed)
+    }
+
+    /// Returns the volume as a power cut would leave it, without a limit on its space.
+    pub(crate) fn fork_after(&self, survival: Survival, seed: u64) -> Storage {
         let disk = self.disk.fork(seed);
-        disk.power_loss(Survival::Everything);
-        Storage {
-            disk,
-            identity: self.identity,
-            engine: self.engine.clone(),
-            bootstrap: self.bootstrap.clone(),
-            segment_bytes: self.segment_bytes,
-            volume_bytes: self.volume_bytes,
-            is_filled: self.is_filled,
-            exists: self.exists,
-            dies_at: None,
-        }
+        disk.power_loss(survival);
+        Storage { disk, ..self.clone() }
+    }
+
+    pub(crate) fn member(&self) -> MemberId {
+        MemberId(self.identity.member_id)
+    }
+
+    /// Whether an injected fault can be why work has failed that began when the disk had counted `failures`.
+    pub(crate) fn explains_failure(&self, failures: u64) -> bool {
+        self.is_damaged || self.is_filled || self.disk.failure_count() > failures
     }
 
     /// Returns an empty volume for the same member.
@@ -86,18 +88,17 @@ impl Storage {
         Some(Sizing::of(MemberLimits { volume_bytes: self.volume_bytes?, ..MemberLimits::default() }, 0))
     }
 
-    /// Gives the log what the volume has beside the current checkpoint and the next one.
-    pub fn limit_log(&self) {
+    /// Gives the disk the size of the volume, unless another program has filled it.
+    pub fn limit_space(&self) {
         if !self.is_filled {
-            let checkpoints_bytes = 2 * self.engine.1.view().full_run_bytes();
-            self.disk.set_capacity(self.volume_bytes.map(|bytes| bytes.saturating_sub(checkpoints_bytes)));
+            self.disk.set_capacity(self.volume_bytes);
         }
     }
 
     /// Removes the other program's files.
     pub fn free_space(&mut self) {
         self.is_filled = false;
-        self.limit_log();
+        self.limit_space();
     }
 
     /// Whether this member would bootstrap a single-member cluster on an empty volume.
@@ -117,74 +118,21 @@ impl Storage {
 
     /// Whether a process with the identity `expected` refuses to open this volume.
     pub fn is_refused_as(&self, expected: DirectoryOwner) -> bool {
-        let opened = Log::open(self.disk.clone(), Options::new(1), Some(&expected));
+        let opened = self.open_log(1, Some(&expected));
         // A missing log also counts as refused. A member that lost its volume has an empty one until it rejoins, and
         // opening an empty volume fails too.
         matches!(opened, Err(LogError::ForeignIdentity { .. } | LogError::Missing))
+            || (self.is_damaged && opened.is_err())
     }
 
-    /// Inspects a corrupt log and reports whether it can be repaired. The caller supplies any missing entries with
-    /// [`Repair::offer`].
-    ///
-    /// # Errors
-    /// Fails if the log cannot be rebuilt, even with entries from peers.
-    pub fn examine(&mut self, repair: &mut Repair) -> Result<RepairStatus, LogError> {
-        repair.examine(&mut self.disk, Some(&self.identity))
+    /// Opens only the log of a fork.
+    pub(crate) fn open_log(&self, nonce: u64, owner: Option<&DirectoryOwner>) -> Result<Log<DiskDirectory>, LogError> {
+        let dir = start::lock_log(&self.disk.root()).expect("no call fails on a fork");
+        Log::open(dir, self.options(nonce), owner).map(|(log, _)| log)
     }
 
-    /// Writes the repaired log.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
-    pub fn write_repaired(&mut self, repair: &mut Repair) -> Result<(), LogError> {
-        repair.write(&mut self.disk)
-    }
-
-    /// Creates a `Repair` that is initialized with the log positions of the bootstrap state and the last checkpoint.
-    pub fn repair(&self) -> Repair {
-        Repair::new(self.options(1), vec![self.bootstrap.clone(), self.engine.0.clone()])
-    }
-
-    fn options(&self, nonce: u64) -> Options {
+    pub(crate) fn options(&self, nonce: u64) -> Options {
         Options { segment_bytes: self.segment_bytes, ..Options::new(nonce) }
-    }
-
-    /// Makes the next start crash at a random disk operation.
-    pub fn die_at_start(&mut self, rng: &mut Rng) {
-        self.dies_at = Some(1 + rng.below(OPS_PER_START));
-    }
-
-    /// Opens the log, creating it at the first start, and reconciles it with the engine's checkpoint.
-    pub fn open(&mut self, nonce: u64) -> Result<(SimLog, Recovered), LogError> {
-        if let Some(op) = self.dies_at.take() {
-            self.disk.crash_at(self.disk.op_count() + op);
-        }
-        let options = self.options(nonce);
-        if !self.exists {
-            let disk = self.disk.clone();
-            match Log::create(disk, options, self.identity, self.bootstrap.clone()) {
-                // The log may already exist if an earlier start crashed just after creating it.
-                Ok(_) | Err(LogError::Exists) => self.exists = true,
-                Err(error) => return Err(error),
-            }
-        }
-        let (mut log, mut recovered) = Log::open(self.disk.clone(), options, Some(&self.identity))?;
-        log.adopt_checkpoint(&mut recovered, &self.engine.0)?;
-        Ok((log, recovered))
-    }
-
-    /// Simulates a crash. If a batch is in flight, it is written up to a random disk operation.
-    pub fn crash(&mut self, mut log: SimLog, flushing: Option<&[(WriteSeq, Record)]>, power: bool, rng: &mut Rng) {
-        if let Some(batch) = flushing {
-            if !self.disk.is_crashed() {
-                self.disk.crash_at(self.disk.op_count() + 1 + rng.below(OPS_PER_APPEND));
-            }
-            // Ignore the result, because the batch was never acknowledged. Recovery at the next start determines
-            // whether the batch survived.
-            let _ = log.append(batch);
-        }
-        drop(log);
-        self.go_down(power, rng);
     }
 
     /// Applies the effect of a process crash or a power loss to the disk.
@@ -198,47 +146,5 @@ impl Storage {
             _ => Survival::Subset,
         };
         self.disk.power_loss(survival);
-    }
-
-    /// Corrupts durable data and returns the fault class. The member must be down, and its last log batch must be
-    /// recorded as durable.
-    pub fn rot(&self, rng: &mut Rng) -> &'static str {
-        if rng.chance(150) {
-            let at = usize::try_from(rng.below(2) * BLOCK_BYTES + rng.below(200)).expect("a small number fits");
-            self.disk.rot(META_NAME, at, 1 << rng.below(8));
-            return "rot in the vote file";
-        }
-        let names: Vec<String> = self.segment_names();
-        let Some(name) = rng.pick(&names) else { return "rot" };
-        let Some(bytes) = self.disk.medium(name) else { return "rot" };
-        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
-        let anywhere = rng.below(used + 1);
-        // Usually corrupt a byte near the start of a block. Batches start at block boundaries, and most of the rest of
-        // each block is unused padding.
-        let at = if rng.chance(700) { anywhere / BLOCK_BYTES * BLOCK_BYTES + rng.below(300) } else { anywhere };
-        let at = usize::try_from(at).expect("simulated file offsets fit in usize");
-        match rng.below(10) {
-            0..=5 => {
-                self.disk.rot(name, at, 1 << rng.below(8));
-                "rot"
-            }
-            6..=7 => {
-                let sector = usize::try_from(rng.below(used / 512 + 1)).expect("simulated file offsets fit in usize");
-                self.disk.misdirect(name, sector, at / SECTOR_BYTES);
-                "misdirected write"
-            }
-            _ => {
-                // Simulate a lost write: the sectors still hold zeros.
-                let sectors = usize::try_from(rng.between(1, 8)).expect("a small number fits");
-                self.disk.overwrite(name, at / SECTOR_BYTES * SECTOR_BYTES, &vec![0; sectors * SECTOR_BYTES]);
-                "stale read"
-            }
-        }
-    }
-
-    fn segment_names(&self) -> Vec<String> {
-        use quorate_log::Disk;
-        let names = self.disk.clone().list().unwrap_or_default();
-        names.into_iter().filter(|name| name.ends_with(".seg")).collect()
     }
 }

@@ -5,7 +5,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use bytes::Bytes;
 use quorate_checker::History;
 use quorate_checker::history::Start;
 use quorate_log::Boot;
@@ -31,7 +30,9 @@ use crate::refinement::Refinement;
 use crate::registers::{RegisterEvent, SimRegisters};
 use crate::rng::Rng;
 use crate::storage::Storage;
+use crate::threads::DiskWork;
 use crate::transactions::FederationAnswer;
+use crate::transfers::SnapshotTransfer;
 use crate::watchers::SimWatcher;
 
 /// A run that exceeds this number of events is assumed to be in an infinite loop.
@@ -40,7 +41,7 @@ const EVENTS_MAX: u64 = 3_000_000;
 /// Number of clients that compete for the lock.
 const LOCKER_COUNT: usize = 3;
 /// The possible values of a run's minimum election timeout. The maximum election timeout is twice the minimum.
-const ELECTION_US: [u64; 2] = [150_000, 300_000];
+pub(crate) const ELECTION_US: [u64; 2] = [150_000, 300_000];
 
 /// Sizes and limits of one run, drawn from its seed.
 #[derive(Clone, Debug)]
@@ -56,7 +57,7 @@ pub struct Shape {
     /// The range of delays between committing and applying an entry. With `(0, 0)`, entries are applied immediately.
     pub apply_us: (u64, u64),
     pub segment_bytes: u64,
-    /// The size of each member's volume, which holds its log and its checkpoints. `None` is unlimited.
+    /// The size of each member's volume, which holds its data directory. `None` is unlimited.
     pub volume_bytes: Option<u64>,
     pub max_append_bytes: usize,
     pub inflight_bytes_max: usize,
@@ -127,16 +128,11 @@ pub(crate) enum WorldEvent {
         member: MemberId,
         life: u64,
     },
-    Installed {
+    /// A thread other than the log's completes its disk work.
+    Disk {
         member: MemberId,
         life: u64,
-        index: Index,
-    },
-    /// The engine has completed a checkpoint.
-    Persisted {
-        member: MemberId,
-        life: u64,
-        image: Box<(SnapshotMeta, SimMachine)>,
+        work: DiskWork,
     },
     /// A watcher catches up or reconnects.
     Watcher {
@@ -164,15 +160,7 @@ pub(crate) enum WorldEvent {
     SendAgain {
         ticket: Ticket,
     },
-    SnapshotArrives {
-        from: MemberId,
-        to: MemberId,
-        term: Term,
-        life: u64,
-        boot: Boot,
-        is_whole: bool,
-        image: Box<(SnapshotMeta, Vec<Bytes>)>,
-    },
+    SnapshotArrives(Box<SnapshotTransfer>),
     /// A newly elected leader receives a membership change request.
     Eager {
         member: MemberId,
@@ -209,13 +197,11 @@ impl WorldEvent {
             | WorldEvent::Apply { member, .. }
             | WorldEvent::LeaseEnds { member, .. }
             | WorldEvent::Measure { member, .. }
-            | WorldEvent::Installed { member, .. }
-            | WorldEvent::Persisted { member, .. }
+            | WorldEvent::Disk { member, .. }
             | WorldEvent::Request { member, .. }
             | WorldEvent::PeerGone { member, .. } => Some(*member),
-            WorldEvent::Deliver { to, .. } | WorldEvent::Peer { to, .. } | WorldEvent::SnapshotArrives { to, .. } => {
-                Some(*to)
-            }
+            WorldEvent::Deliver { to, .. } | WorldEvent::Peer { to, .. } => Some(*to),
+            WorldEvent::SnapshotArrives(transfer) => Some(transfer.to),
             WorldEvent::Client { .. }
             | WorldEvent::ClientTimeout { .. }
             | WorldEvent::SendAgain { .. }
@@ -285,8 +271,8 @@ pub struct SimMember {
     pub(crate) life: u64,
     /// The highest index that any process of this member has applied.
     pub(crate) highest_applied: Index,
-    /// The election timeout of the member's current process, and the election timeout of its previous process.
-    pub(crate) election_us: (u64, u64),
+    /// The election timeout of the member's current process.
+    pub(crate) election_us: u64,
     /// Whether this member uses lease reads, if the run enables them.
     pub(crate) has_leases: bool,
     pub(crate) process: Option<Process>,
@@ -307,8 +293,8 @@ pub struct SimMember {
     pub(crate) is_lying: bool,
     /// Whether a read fails during the next start.
     pub(crate) read_fails: bool,
-    /// Whether a log repair was attempted since the member last ran.
-    pub(crate) was_repaired: bool,
+    /// Whether the machine crashes during the next start.
+    pub(crate) dies_at_start: bool,
     /// The factor by which flush times are multiplied.
     pub disk_slowness: u64,
     pub(crate) waiting: Waiting,
@@ -354,6 +340,11 @@ impl SimMember {
     /// Whether the member has failed permanently, or has lost data and will fail once the loss is detected.
     pub(crate) fn is_gone(&self) -> bool {
         self.is_dead || self.is_lying || self.lost.is_some() || self.forgot.is_some()
+    }
+
+    /// Whether the member is gone, or has damage that may keep it from starting, voting or serving registers.
+    pub(crate) fn may_be_lost(&self) -> bool {
+        self.is_gone() || self.storage.is_damaged
     }
 }
 
@@ -472,7 +463,8 @@ impl World {
         world
     }
 
-    pub(crate) fn add_member(&mut self, id: MemberId, bootstrap: SnapshotMeta) {
+    pub(crate) fn add_member(&mut self, id: MemberId, mut bootstrap: SnapshotMeta) {
+        bootstrap.config_at.incarnation = 1;
         let durable = DurableRecords { snapshot: bootstrap.clone(), ..DurableRecords::default() };
         let clock = Clock { world: self.now, local: self.rng.below(1 << 40), rate: 1000 };
         let member = SimMember {
@@ -482,7 +474,7 @@ impl World {
             rate_before: None,
             life: 0,
             highest_applied: 0,
-            election_us: (ELECTION_US[0], ELECTION_US[0]),
+            election_us: ELECTION_US[0],
             has_leases: true,
             process: None,
             paused: false,
@@ -493,7 +485,7 @@ impl World {
             forgot: None,
             is_lying: false,
             read_fails: false,
-            was_repaired: false,
+            dies_at_start: false,
             disk_slowness: 1,
             waiting: Waiting::default(),
             is_behind: false,
@@ -643,18 +635,12 @@ impl World {
                 }
             }
             WorldEvent::Work { member, life } => self.work(member, life),
-            WorldEvent::Installed { member, life, index } => self.installed(member, life, index),
+            WorldEvent::Disk { member, life, work } => self.do_disk_work(member, life, work),
             WorldEvent::Client { client } => self.client(client),
             WorldEvent::ClientTimeout { ticket } => self.client_gives_up(ticket),
             WorldEvent::SendAgain { ticket } => self.send_again(ticket),
             WorldEvent::Locker { locker } => self.locker(locker),
-            WorldEvent::SnapshotArrives { from, to, term, life, boot, is_whole, image } => {
-                if !self.admits(to, from, boot)? {
-                    return self.snapshot_failed(from, life, to, image.0.index);
-                }
-                self.snapshot_arrives(from, to, term, life, is_whole, *image)
-            }
-            WorldEvent::Persisted { member, life, image } => self.persisted(member, life, *image),
+            WorldEvent::SnapshotArrives(transfer) => self.snapshot_arrives(transfer),
             WorldEvent::Watcher { watcher } => self.poll_watcher(watcher),
             WorldEvent::PeriodicCheck => self.check_periodically().and_then(|()| self.check_all_answered()),
             WorldEvent::Register(event) => self.register_event(*event),
@@ -691,17 +677,16 @@ impl World {
         let Some(member) = self.members.get_mut(&id).filter(|member| member.process.is_none()) else { return };
         member.has_leases = has_leases;
         if let Some(is_long) = draw {
-            member.election_us = (ELECTION_US[usize::from(is_long)], member.election_us.0);
+            member.election_us = ELECTION_US[usize::from(is_long)];
         }
     }
 
     pub(crate) fn cfg(&self, id: MemberId) -> Settings {
         let member = self.members.get(&id);
-        let (now_us, before_us) = member.map_or((ELECTION_US[0], ELECTION_US[0]), |m| m.election_us);
+        let now_us = member.map_or(ELECTION_US[0], |m| m.election_us);
         let has_leases = member.is_none_or(|m| m.has_leases);
         Settings {
             election_us: (now_us, 2 * now_us),
-            start_refusal_us: now_us.max(before_us),
             leases: self.shape.leases.filter(|_| has_leases),
             keep_entries: self.shape.keep_entries,
             max_append_bytes: self.shape.max_append_bytes,
@@ -774,6 +759,10 @@ impl World {
     /// Removes or demotes a random member immediately after an election.
     fn eager_change(&mut self, leader: MemberId) -> Result<(), SimViolation> {
         let members: Vec<MemberId> = self.config().members.keys().copied().collect();
+        // A smaller set of voters could depend on a member that will not start again.
+        if members.iter().any(|id| self.is_damaged(*id) && !self.is_dead(*id)) {
+            return Ok(());
+        }
         let Some(id) = self.rng.pick(&members).copied() else { return Ok(()) };
         let change = if self.rng.chance(500) { Change::Demote { id } } else { Change::Remove { id } };
         let token = self.token();
@@ -794,7 +783,7 @@ impl World {
     /// Whether a majority of voters would still have intact data if this voter were lost permanently.
     pub fn may_lose(&self, id: MemberId) -> bool {
         let voters = &self.config().voters;
-        let gone = voters.iter().filter(|id| self.members.get(id).is_some_and(SimMember::is_gone)).count();
+        let gone = voters.iter().filter(|id| self.members.get(id).is_some_and(SimMember::may_be_lost)).count();
         voters.contains(&id)
             && gone < voters.len().saturating_sub(1) / 2
             && self.is_config_settled()
@@ -816,6 +805,10 @@ impl World {
 
     pub fn is_corrupt(&self, id: MemberId) -> bool {
         self.members.get(&id).is_some_and(|member| member.is_corrupt)
+    }
+
+    pub(crate) fn is_damaged(&self, id: MemberId) -> bool {
+        self.members.get(&id).is_some_and(|member| member.storage.is_damaged)
     }
 
     pub fn is_dead(&self, id: MemberId) -> bool {

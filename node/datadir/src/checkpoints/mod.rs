@@ -232,6 +232,11 @@ impl Snapshots {
         })
     }
 
+    /// Sets the size of the chunks in which later checkpoints are written.
+    pub fn set_chunk_bytes(&mut self, chunk_bytes: usize) {
+        self.chunk_bytes = chunk_bytes;
+    }
+
     /// Lets received snapshots share memory with the member's current state. Only the first call has an effect.
     pub fn share_memory_with(&self, live: StateReader) {
         self.live.get_or_init(|| live);
