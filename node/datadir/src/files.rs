@@ -48,10 +48,16 @@ impl MemberFiles {
         Ok(())
     }
 
-    /// Loads the registers. `salt` is a random number.
+    /// Loads the registers, and tries a second time after an I/O error. `salt` is a random number.
     pub fn open_registers(&self, salt: u64, bytes_max: u64) -> Result<DurableCopy<DiskDirectory>, RegisterError> {
-        let disk = quorate_log::unless_absent(DiskDirectory::beside(&self.dir.join(REGISTERS)))?;
-        DurableCopy::open(disk.ok_or(RegisterError::Missing)?, self.register_owner(salt), bytes_max, false)
+        let open = || {
+            let disk = quorate_log::unless_absent(DiskDirectory::beside(&self.dir.join(REGISTERS)))?;
+            DurableCopy::open(disk.ok_or(RegisterError::Missing)?, self.register_owner(salt), bytes_max, false)
+        };
+        match open() {
+            Err(RegisterError::Io(_)) => open(),
+            opened => opened,
+        }
     }
 
     /// Writes the register file from memory, also if its directory was deleted.
