@@ -17,7 +17,8 @@ use crate::poll;
 /// The examples that create objects, as a page and a part of the commands. They run first, and only once.
 const CREATING: [(&str, &str); 2] = [("install.md", "kind: ConsistentCluster"), ("users.md", "kind: ConsistentUser")];
 /// The examples that only read. They are retried, because the operator may still be updating what they show.
-const READING: [(&str, &str); 5] = [
+const READING: [(&str, &str); 6] = [
+    ("../../README.md", "kubectl get consistentclusters"),
     ("pods.md", ".status.defaults"),
     ("network.md", "kubectl get services"),
     ("maintenance.md", "replicas: 5"),

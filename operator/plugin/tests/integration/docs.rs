@@ -56,6 +56,14 @@ fn every_alert_has_a_runbook_section_and_vice_versa() {
     assert!(unknown.is_empty(), "no alert is called {unknown:?}");
 }
 
+/// A Kubernetes scenario applies the manifest of the installation guide, and checks the README's output against it.
+#[test]
+fn the_readme_shows_the_manifest_of_the_installation_guide() {
+    let readme = read("README.md");
+    let (manifest, _) = readme.split_once("```yaml\n").unwrap().1.split_once("```").unwrap();
+    assert!(read("docs/operate/install.md").contains(&format!("<<YAML\n{manifest}YAML\n")), "{manifest}");
+}
+
 /// Cluster API also uses the short name `cc`, so a command that uses it could delete the wrong resource.
 #[test]
 fn documented_commands_avoid_ambiguous_short_names() {
