@@ -18,7 +18,8 @@ pub struct Baseline {
 }
 
 /// The release from which the second test tier upgrades.
-pub const LATEST_RELEASE: Baseline = RELEASE_0_5;
+pub const LATEST_RELEASE: Baseline = RELEASE_0_6;
+pub const RELEASE_0_6: Baseline = Baseline { commit: "8b9fbb0be83605024be3e9fefdb2bf029e71fd99", version: "0.6" };
 pub const RELEASE_0_5: Baseline = Baseline { commit: "f5cca2f3e5363a1e9d3621438bea5a7e356eabdd", version: "0.5" };
 pub const RELEASE_0_4: Baseline = Baseline { commit: "30add8ed08c17c25e7fc72a4b3694f890cba7a61", version: "0.4" };
 pub const RELEASE_0_3: Baseline = Baseline { commit: "e9a9ecd58d24b0e90d2006cb46ef43a835d0ed9a", version: "0.3" };
@@ -26,7 +27,7 @@ pub const RELEASE_0_1: Baseline = Baseline { commit: "de912f3a59c99a65d9a64488c6
 /// A development build from before 0.1. Its data must remain readable, but its members cannot run in the same cluster
 /// as members of a released version.
 pub const PRERELEASE: Baseline = Baseline { commit: "c8fc396dec649e1545cb5490d81d0abcae69e4a8", version: "pre-0.1" };
-pub const BASELINES: [Baseline; 5] = [PRERELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5];
+pub const BASELINES: [Baseline; 6] = [PRERELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6];
 
 /// Finds a release by its version or short commit hash.
 pub fn release_named(name: &str) -> Option<&'static Baseline> {

@@ -41,7 +41,7 @@ Benchmarks:
   failover         The write outage when a leader is killed, moved or stopped, compared with etcd; needs root
 
 Flags that this command handles:
-  --against <RELEASE|PROGRAM>  Compare with a release (0.1, 0.3, 0.4, 0.5) or a build of quorate-node instead of etcd
+  --against <RELEASE|PROGRAM>  Compare with a release (0.1, or 0.3 to 0.6) or a build of quorate-node instead of etcd
   --programs <DIR>             Use the programs in this directory instead of building them
   --release                    Build as in a release instead of incrementally. Benchmarks that update a page always do
   --sections <NAME,...>        With all: measure only these sections

@@ -1,9 +1,10 @@
 //! Runs the compatibility suites against earlier versions, and records the fixtures that they read.
 //!
-//! - `cargo xtask e2e fixtures`: The current build opens the fixtures of `c8fc396`, 0.1, 0.3, 0.4
-//!   and 0.5 with the recorded state, and has every public name of those releases.
+//! - `cargo xtask e2e fixtures`: The current build opens the fixtures of `c8fc396`, 0.1, 0.3, 0.4,
+//!   0.5 and 0.6 with the recorded state, and has every public name of those releases.
 //! - `cargo xtask e2e upgrade`: Each mix of old and current members under either leader, snapshots
-//!   and learners in both directions, rollback, and the hold. Clients use every pattern, and audits
+//!   and learners in both directions, the hold, rollback after clean stops and after kills, and
+//!   another upgrade after each rollback. Clients use every pattern, and audits
 //!   must reach every member. From 0.3 or later, it also covers logins, permissions, restores, the
 //!   `CORRUPT` alarm, and a log archive that spans the upgrade.
 //! - `cargo xtask e2e release`: actionlint and chart values. On kind: `install.yaml`, then upgrade
@@ -18,7 +19,7 @@
 //!
 //! # Fixtures
 //!
-//! `cargo xtask fixtures RELEASE` builds one release, such as `0.5`, and regenerates its directory
+//! `cargo xtask fixtures RELEASE` builds one release, such as `0.6`, and regenerates its directory
 //! in `e2e/fixtures`. Do not edit these files.
 //!
 //! - `data.tar.gz`, `state.txt` (since `c8fc396`): The data directories of three killed members
@@ -33,13 +34,18 @@
 //! - `roles.tar.gz`, `roles.txt` (since 0.4): Clusters after a switchover, a migration, a move back
 //!   and a demotion.
 //! - `audit.jsonl` (since 0.5): The audit records of a fixed sequence of requests.
+//! - `base-run.tar.gz`, `base-run.txt` (since 0.6): A member whose checkpoint begins with a base
+//!   run, and its history.
+//! - `halted.tar.gz` (since 0.6): A member that has halted, and the peer that made it halt.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::baseline::{Baseline, LATEST_RELEASE, PRERELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
+use crate::baseline::{
+    Baseline, LATEST_RELEASE, PRERELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6,
+};
 use crate::cmd::{self, Programs};
 use crate::kind::fresh_dir;
 use crate::{suite, tools};
@@ -52,12 +58,13 @@ const TOOLS_0_1: [&str; 4] = ["quorate-backup", "quorate-tx", "quorate-audit", "
 const TOOLS_SINCE_0_3: [&str; 2] = ["quoratectl", "quorate-postgres"];
 
 /// Each version that has fixtures, with the programs that record them.
-const FIXTURES: [(&Baseline, &[&[&str]]); 5] = [
+const FIXTURES: [(&Baseline, &[&[&str]]); 6] = [
     (&PRERELEASE, &[&["quorate-node"]]),
     (&RELEASE_0_1, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1]),
     (&RELEASE_0_3, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1, &TOOLS_SINCE_0_3]),
     (&RELEASE_0_4, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1, &TOOLS_SINCE_0_3]),
     (&RELEASE_0_5, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1, &TOOLS_SINCE_0_3]),
+    (&RELEASE_0_6, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1, &TOOLS_SINCE_0_3]),
 ];
 
 /// The member of the latest release.

@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::cluster::MixedCluster;
 use super::rolling::{RollingArgs, audit};
-use super::{CURRENT_VERSION, contents, eventually, origins, users};
+use super::{CURRENT_VERSION, contents, eventually, lease_owners, origins, users};
 use crate::members::Program;
 
 const USER: &str = "shop";
@@ -102,6 +102,20 @@ impl<'a> AuthenticatedUpgrade<'a> {
             ensure!(self.founding_id(reader).await? == expected, "m{reader} has another founding ID than m{OLD}");
         }
         Ok(format!("founding ID {expected}"))
+    }
+
+    /// Checks that each release protects a session that a user has claimed through the other.
+    pub async fn lease_owners(&self) -> Result<String> {
+        const OTHER_USER: &str = "blog";
+        users::add(&self.cluster.connect_as_root(NEW).await?, OTHER_USER, true).await?;
+        for (writer, other, lease) in [(NEW, OLD, 0x1001), (OLD, NEW, 0x1002)] {
+            let (admin, client) = (self.cluster.connect_as_root(writer).await?, self.cluster.connect(writer).await?);
+            lease_owners::claim_session(&admin, &client, lease, USER).await?;
+            self.cluster.catch_up(other).await?;
+            lease_owners::expect_protected_from(&self.cluster.connect(other).await?, lease, OTHER_USER).await?;
+        }
+        audit(&self.cluster, OLD).await?;
+        Ok(String::new())
     }
 
     async fn founding_id(&self, at: usize) -> Result<String> {

@@ -40,7 +40,7 @@ pub struct InstallArgs {
     #[arg(long)]
     baseline_source: String,
     /// The version of the previous release
-    #[arg(long, default_value = "0.5")]
+    #[arg(long, default_value = "0.6")]
     previous_version: EarlierRelease,
     /// Also test a fresh chart install, a denied rollback, maxClusterVersion and an incompatible image
     #[arg(long)]

@@ -6,6 +6,7 @@ mod cluster;
 mod contents;
 pub mod fixtures;
 pub mod kubernetes;
+mod lease_owners;
 pub mod names;
 mod origins;
 mod patterns;
@@ -41,6 +42,8 @@ enum EarlierRelease {
     V0_4,
     #[value(name = "0.5")]
     V0_5,
+    #[value(name = "0.6")]
+    V0_6,
 }
 
 impl EarlierRelease {
@@ -51,6 +54,7 @@ impl EarlierRelease {
             EarlierRelease::V0_3 => "0.3",
             EarlierRelease::V0_4 => "0.4",
             EarlierRelease::V0_5 => "0.5",
+            EarlierRelease::V0_6 => "0.6",
         }
     }
 }

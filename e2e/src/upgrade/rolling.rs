@@ -28,7 +28,7 @@ pub struct RollingArgs {
     #[arg(long)]
     pub(super) previous: PathBuf,
     /// The version of those programs
-    #[arg(long, default_value = "0.5")]
+    #[arg(long, default_value = "0.6")]
     pub(super) previous_version: EarlierRelease,
     /// Directory with the current programs
     #[arg(long)]
@@ -69,6 +69,9 @@ async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()
         if from >= EarlierRelease::V0_5 {
             report.scenario("mixed_members_agree_on_founding_id_and_administrators", test.origins()).await?;
         }
+        if from >= EarlierRelease::V0_6 {
+            report.scenario("mixed_members_enforce_lease_owners", test.lease_owners()).await?;
+        }
         report.scenario("tokens_and_users_survive_rollback_and_upgrade", test.roll_back_and_upgrade()).await?;
     }
 
@@ -98,6 +101,8 @@ async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()
     report.scenario("rollback_from_a_mixed_cluster", test.roll_back(&[0, 1])).await?;
     report.scenario("hold_keeps_the_cluster_version", test.hold()).await?;
     report.scenario("rollback_from_a_held_cluster", test.roll_back(&ALL)).await?;
+    report.scenario("second_upgrade_after_a_rollback", test.hold()).await?;
+    report.scenario("rollback_after_all_held_members_are_killed", test.kill_and_roll_back()).await?;
     report.scenario("version_rises_when_the_last_hold_is_released", test.release()).await?;
     report.scenario("quota_is_enforced_after_the_rise", quotas::expect_enforced(&test.cluster)).await?;
     report.scenario("old_member_is_refused_after_the_rise", test.refuse_old()).await?;
@@ -199,6 +204,16 @@ impl RollingUpgrade {
 
     async fn roll_back(&mut self, members: &[usize]) -> Result<String> {
         self.cluster.roll(members, &self.old).await?;
+        self.serve(&[0], self.previous_version).await
+    }
+
+    /// Makes the previous release recover from files that the current build did not close.
+    async fn kill_and_roll_back(&mut self) -> Result<String> {
+        self.cluster.members.end().await;
+        for at in ALL {
+            self.cluster.start(at, &self.old)?;
+        }
+        self.cluster.ready().await?;
         self.serve(&[0], self.previous_version).await
     }
 

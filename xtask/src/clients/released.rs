@@ -14,12 +14,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 
 use super::{ClientSuite, GO_MODULE, packaged_target_dir, source};
-use crate::baseline::{Baseline, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
+use crate::baseline::{Baseline, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6};
 use crate::cmd::{self, Programs};
 use crate::tools::{self, run::step};
 
 /// The releases that have client libraries.
-const RELEASES: [&Baseline; 3] = [&RELEASE_0_3, &RELEASE_0_4, &RELEASE_0_5];
+const RELEASES: [&Baseline; 4] = [&RELEASE_0_3, &RELEASE_0_4, &RELEASE_0_5, &RELEASE_0_6];
 
 /// The third-party crates that the Rust tests and examples of the releases use.
 const RUST_TEST_DEPENDENCIES: &str = "bytes = '1'\nfutures = '0.3'\nhttp = '1'\n\

@@ -9,7 +9,7 @@ use super::inputs::PartInputs;
 use super::prerequisites::Needs;
 use super::report::LEFT_OUT;
 use super::{cargo, passed};
-use crate::baseline::{Baseline, LATEST_RELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4};
+use crate::baseline::{Baseline, LATEST_RELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
 use crate::build::{BuildProfile, CargoExecutable, Programs};
 use crate::kind::KindSlot;
 use crate::release::portability;
@@ -125,6 +125,8 @@ pub static PARTS: &[TestPart] = {
             clients::released::check_rust_and_run_tests(&run.programs()?)
         }),
         full("install", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &LATEST_RELEASE, false)),
+        full("upgrade-0.5", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_5)),
+        full("install-0.5", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &RELEASE_0_5, false)),
         full("upgrade-0.4", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_4)),
         full("install-0.4", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &RELEASE_0_4, false)),
         full("upgrade-0.3", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_3)),
