@@ -1,4 +1,5 @@
-//! Runs the production check of a running member's directory, and repairs what it finds as the node's `disk_check` does.
+//! Runs the production check of a running member's directory, and repairs what it finds as the node's `disk_check`
+//! does.
 //!
 //! The check must find no damage on a disk that has none. After it has passed, a fork of the disk must survive a power
 //! cut and start without the help of peers.

@@ -1,8 +1,8 @@
 //! Injects the faults of the storage fault model into any file of a running or stopped member.
 //!
-//! The model lists damage that cannot be detected. To stay clear of it, a volume has one unrepaired damage at a time, and
-//! is damaged only when its ends have just been recorded. A member must therefore start with all that was durable, or
-//! refuse to start.
+//! The model lists damage that cannot be detected. To stay clear of it, a volume has one unrepaired damage at a time,
+//! and is damaged only when its ends have just been recorded. A member must therefore start with all that was durable,
+//! or refuse to start.
 
 use quorate_log::FaultyDisk;
 use quorate_log::faulty::{CallFailure, SECTOR_BYTES, Survival, VolumeCall};
@@ -102,8 +102,8 @@ impl World {
         Ok(())
     }
 
-    /// Stops a member cleanly, and starts damaged forks of its volume. The member itself stays intact, so this also tests
-    /// members that the cluster could not lose.
+    /// Stops a member cleanly, and starts damaged forks of its volume. The member itself stays intact, so this also
+    /// tests members that the cluster could not lose.
     pub fn stop_and_damage_forks(&mut self, id: MemberId, rng: &mut Rng) -> Result<(), SimViolation> {
         self.schedule_restart(id, rng.between(1_000, 1_000_000));
         if self.stop(id, rng.chance(300))? && !self.members[&id].may_be_lost() {

@@ -1,7 +1,7 @@
 //! Sends the files of a checkpoint to another member, which stores and installs them with the production code.
 //!
-//! The chunks arrive in two parts. A crash, a broken connection or a second transfer can come between them, and the next
-//! transfer then resumes.
+//! The chunks arrive in two parts. A crash, a broken connection or a second transfer can come between them, and the
+//! next transfer then resumes.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Checks that a running member could restart, by reading every file that a start needs from the device.
 //!
-//! A file counts as damaged only if two readings fail, and a damaged file does not end the check. The check rewrites small
-//! files itself. The other files belong to threads of the member, so the caller arranges their repair.
+//! A file counts as damaged only if two readings fail, and a damaged file does not end the check. The check rewrites
+//! small files itself. The other files belong to threads of the member, so the caller arranges their repair.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -1,7 +1,7 @@
 //! Keeps the recorded [`DurableEnd`] of the log and of the registers current.
 //!
-//! The threads that write these stores only publish each end in memory. Another thread records it, so that no write waits
-//! for the record, and a failure to record stops nothing.
+//! The threads that write these stores only publish each end in memory. Another thread records it, so that no write
+//! waits for the record, and a failure to record stops nothing.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};

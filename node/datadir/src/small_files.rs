@@ -35,8 +35,8 @@ impl SmallFile {
         self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns `None` if the file is missing. A file with an unreadable sector counts as empty, which is a form of damage
-    /// that every reader handles.
+    /// Returns `None` if the file is missing. A file with an unreadable sector counts as empty, which is a form of
+    /// damage that every reader handles.
     pub fn read(&self) -> io::Result<Option<Vec<u8>>> {
         let mut contents = self.contents();
         let found = match self.path.read().or_else(|_| self.path.read()) {

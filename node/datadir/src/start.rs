@@ -229,7 +229,8 @@ impl IntactDirectory {
     }
 }
 
-/// Creates the files of a member in a directory that is [`DirectoryState::New`]. `config` is empty for a joining member.
+/// Creates the files of a member in a directory that is [`DirectoryState::New`]. `config` is empty for a joining
+/// member.
 pub fn create(dir: &DiskPath, options: Options, owner: DirectoryOwner, config: Membership) -> Result<OpenedDirectory> {
     durable_file::reserve_space(dir);
     let (log, recovered) = create_log(dir, options, owner, config)?;

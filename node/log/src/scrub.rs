@@ -63,8 +63,8 @@ impl Scrub {
     /// Verifies the next header or the next part of a batch.
     ///
     /// # Errors
-    /// Returns `Corrupt` if the current file was damaged or unreadable in two readings. The next step continues with the
-    /// following file. After any other error the pass cannot be completed.
+    /// Returns `Corrupt` if the current file was damaged or unreadable in two readings. The next step continues with
+    /// the following file. After any other error the pass cannot be completed.
     pub fn step<D: Disk>(&mut self, disk: &mut D) -> Result<Scrubbed, LogError> {
         let damage = match self.advance(disk) {
             Err(LogError::Io { operation, file, source }) if operation != "listing" && !is_shortage(&source) => {

@@ -8,9 +8,9 @@
 //!
 //! An incomplete batch at the end of the file is discarded as a torn write, unless the header or the recorded
 //! [`DurableEnd`] shows that it was flushed. A file that ends before either, or that has a valid batch after an invalid
-//! one, is damaged, and the member must stop serving registers. Releases before 0.7 ignore the length in the header, and
-//! write zeros there. The marker that starts each batch depends on a secret salt and on the batch's offset, so client
-//! data cannot be mistaken for a batch.
+//! one, is damaged, and the member must stop serving registers. Releases before 0.7 ignore the length in the header,
+//! and write zeros there. The marker that starts each batch depends on a secret salt and on the batch's offset, so
+//! client data cannot be mistaken for a batch.
 
 use std::io;
 use std::ops::ControlFlow;

@@ -87,8 +87,8 @@ pub(crate) fn needs_rewrite(files: &MemberFiles) -> bool {
     files.snapshots.is_damaged()
 }
 
-/// Waits for the next checkpoint, and requests one if the current checkpoint is damaged. After a rewrite has failed, the
-/// apply thread decides when to repeat it.
+/// Waits for the next checkpoint, and requests one if the current checkpoint is damaged. After a rewrite has failed,
+/// the apply thread decides when to repeat it.
 fn next_checkpoint(
     inputs: &Receiver<Checkpoint>,
     apply: &Sender<ApplyInput>,

@@ -65,8 +65,8 @@ impl DiskCheck {
         }
     }
 
-    /// Returns once the member knows of no damage that would prevent a restart. The only voter first reads all its files,
-    /// because no other member could repair them.
+    /// Returns once the member knows of no damage that would prevent a restart. The only voter first reads all its
+    /// files, because no other member could repair them.
     pub(crate) fn prepare_stop(&self) -> ControlFlow<()> {
         let (mut must_read, mut pause) = (self.shared.is_only_voter() || self.has_damaged_files(), RETRY_PAUSE);
         loop {

@@ -106,7 +106,8 @@ async fn own_urls(args: &Args, members: &BTreeMap<String, Vec<String>>) -> Vec<S
 }
 
 /// Bootstraps or joins a cluster, and also returns the membership that the member uses until its log has one. A new
-/// directory cannot join a cluster that knows that its member has run before. In that case, the reason is sent on `lost`.
+/// directory cannot join a cluster that knows that its member has run before. In that case, the reason is sent on
+/// `lost`.
 pub(super) async fn create(
     args: &Args,
     peer_tls: &ListenerGroup,

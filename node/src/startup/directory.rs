@@ -40,9 +40,9 @@ pub(super) struct DirectoryOpener<'a> {
 }
 
 impl DirectoryOpener<'_> {
-    /// Opens the directory, or bootstraps or joins a cluster. Also returns the membership that a new member uses until its
-    /// log has one. Returns `None` after a stop signal. If the member was permanently halted, the process keeps running
-    /// and reports the reason.
+    /// Opens the directory, or bootstraps or joins a cluster. Also returns the membership that a new member uses until
+    /// its log has one. Returns `None` after a stop signal. If the member was permanently halted, the process keeps
+    /// running and reports the reason.
     pub(super) async fn run(
         &self,
         listeners: &mut AllListeners,
@@ -67,7 +67,8 @@ impl DirectoryOpener<'_> {
         tracing::error!("{halt}. {remedy}");
         lost.send_replace(format!("{}. {remedy}", halt.why));
         fault.send_replace(halt.why);
-        // Close the ports that nothing will serve, so that clients turn to another member at once, and probes do not hang.
+        // Close the ports that nothing will serve, so that clients turn to another member at once, and probes do not
+        // hang.
         listeners.api.client.clear();
         listeners.api.metrics.clear();
         damaged.serve_during(&listeners.peer, interrupts.next()).await;
@@ -128,7 +129,8 @@ impl DirectoryOpener<'_> {
     }
 }
 
-/// Answers the peers during `repair`. If the repair takes so long that it reports a fault, clients and probes no longer wait.
+/// Answers the peers during `repair`. If the repair takes so long that it reports a fault, clients and probes no longer
+/// wait.
 async fn while_repairing(
     listeners: &AllListeners,
     damaged: &DamagedMember<'_>,

@@ -1,5 +1,5 @@
-//! Repairs a data directory at a start with data from other members: log entries, which `quorate_log::Repair` accepts only
-//! if they match the local checksums, or a checkpoint.
+//! Repairs a data directory at a start with data from other members: log entries, which `quorate_log::Repair` accepts
+//! only if they match the local checksums, or a checkpoint.
 //!
 //! The other members may be stopped or damaged too, so a member keeps asking for as long as it runs.
 

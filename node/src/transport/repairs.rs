@@ -33,8 +33,8 @@ pub(crate) fn fitting_answer<'a>(held: impl Iterator<Item = &'a Entry>) -> Vec<E
     fitting.cloned().collect()
 }
 
-/// Offers `repair` what each member has of the ranges, and returns whether any of that is new. Members can have different
-/// entries at an index, so the local log's checksums determine which entries are accepted.
+/// Offers `repair` what each member has of the ranges, and returns whether any of that is new. Members can have
+/// different entries at an index, so the local log's checksums determine which entries are accepted.
 pub(crate) async fn offer_entries(
     repair: &mut Repair,
     wanted: &[MissingEntries],
@@ -87,7 +87,8 @@ async fn ask_entries(url: &str, peer_tls: &ListenerGroup, hello: &Hello, range: 
     Ok(entries)
 }
 
-/// Tells the reachable peers which disk error ends this process, so that they can report it. This needs cluster version 0.7.
+/// Tells the reachable peers which disk error ends this process, so that they can report it. This needs cluster version
+/// 0.7.
 pub(crate) async fn announce_exit(local: &Local, why: &str) {
     let (_, config) = locked(&local.members).clone();
     let hello = &Hello { purpose: ConnectionPurpose::Repair, ..local.hello.clone() };

@@ -1,5 +1,5 @@
-//! Damages each kind of file of a real member, and fails each kind of system call. The second test tier runs a sample of
-//! the cases, and `cargo xtask test all-faults` runs all of them.
+//! Damages each kind of file of a real member, and fails each kind of system call. The second test tier runs a sample
+//! of the cases, and `cargo xtask test all-faults` runs all of them.
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 

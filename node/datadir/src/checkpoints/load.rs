@@ -168,8 +168,8 @@ impl Claimed {
         Ok(wholes.iter().map(chain_of).collect())
     }
 
-    /// Follows each run's predecessor from the newest run backward, and drops the runs that this passes over. Such a run
-    /// remains from a checkpoint that failed after its file got its name. Returns whether there was one.
+    /// Follows each run's predecessor from the newest run backward, and drops the runs that this passes over. Such a
+    /// run remains from a checkpoint that failed after its file got its name. Returns whether there was one.
     fn drop_unused_runs(&mut self) -> bool {
         let (count, mut at) = (self.runs.len(), self.runs.len() - 1);
         while at > 1

@@ -8,8 +8,8 @@ use crate::error::LogError;
 use crate::segment::{install_meta, write_new_meta};
 
 impl<D: Disk> Log<D> {
-    /// Replaces the meta file with one that is written from memory. The log stops only if it is unknown which of the two
-    /// files a start would find.
+    /// Replaces the meta file with one that is written from memory. The log stops only if it is unknown which of the
+    /// two files a start would find.
     pub fn replace_meta(&mut self) -> Result<(), LogError> {
         if self.stopped {
             return Err(LogError::Stopped);

@@ -1,5 +1,5 @@
-//! The findings about failing disks and damaged files: those of a running member, and those that its peers make from what
-//! it has told them before it exited or while it cannot start.
+//! The findings about failing disks and damaged files: those of a running member, and those that its peers make from
+//! what it has told them before it exited or while it cannot start.
 
 use quorate_datadir::check::DirectoryDamage;
 use quorate_findings::FindingReason as Reason;
