@@ -242,7 +242,7 @@ pub(crate) fn checkpoint_for_peer(shared: &Shared) -> Option<Chain> {
 pub(crate) fn log_repairs(rewritten: &[RepairNote]) {
     for RepairNote { file, offset_bytes, what } in rewritten {
         tracing::warn!(
-            "repaired {file} at byte {offset_bytes}: {what}; the damaged original is kept in the same directory"
+            "repaired {file} at byte {offset_bytes}: {what}; the damaged original is kept in the same directory if there is space"
         );
     }
 }
