@@ -84,7 +84,7 @@ impl DiskFacts {
             (false, true) => format!("{AFTER_DISK_ERROR}. Then {RECOVER_ONLY_VOTER}"),
             (false, false) => format!(
                 "{AFTER_DISK_ERROR}, and keep its data directory. If a majority of the voters still serves registers, \
-                 {REPLACE}. Otherwise follow docs/operate/recovery.md#salvage-a-damaged-disk"
+                 {REPLACE}. Otherwise follow docs/operate/disk-faults.md#recover-the-registers-of-a-majority"
             ),
         };
         (!self.register_fault.is_empty()).then(|| (self.register_fault.clone(), remedy))
