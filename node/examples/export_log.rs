@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 fn main() -> Result<()> {
     let data_dir = PathBuf::from(std::env::args_os().nth(1).context("usage: export_log DATA-DIR")?);
     let read = salvage_log(
-        &mut DiskDirectory::read_only(&DiskPath::real(&data_dir.join("log")))?,
+        &mut DiskDirectory::read_only(&DiskPath::real(data_dir.join("log")))?,
         LogPosition { term: 0, index: 0 },
     )?;
     ensure!(read.loss.is_none_or(|loss| loss.may_be_torn_write), "the log is truncated or damaged");

@@ -203,7 +203,7 @@ fn log_repair(data: &[u8]) {
         let mut repair = Repair::new(options(3), vec![]);
         for _ in 0..2 {
             match repair.examine(&mut copy, Some(&ID)) {
-                Ok(RepairStatus::NeedsEntries(_)) => repair.offer(held.entries.clone()),
+                Ok(RepairStatus::NeedsEntries(_)) => _ = repair.offer(held.entries.clone()),
                 Ok(RepairStatus::Repairable(_)) => {
                     repair.write(&mut copy).expect("the in-memory disk does not fail");
                     if let Ok((_, found)) = Log::open(copy, options(3), Some(&ID)) {
