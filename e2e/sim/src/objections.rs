@@ -19,6 +19,11 @@ impl World {
         let Some(process) = member.process.as_ref().filter(|process| process.admitted.get(&from) != Some(&boot)) else {
             return Ok(false);
         };
+        // A joining node learns its ID from a committed configuration, and cannot call before that. The simulator
+        // starts it earlier, while the only voter can still lose the entry that adds it.
+        if !self.config().contains(from) && !self.config().removed.contains(&from) {
+            return Ok(false);
+        }
         let incarnation = FIRST_INCARNATION;
         let call = PeerCall {
             caller: from,

@@ -245,7 +245,7 @@ fn load_other_files(
         Err(error) if storage.disk.failure_count() <= failures + 1 => {
             return Err(anyhow::Error::new(PermanentLoss).context(format!("it gives up its registers: {error}")));
         }
-        // After repeated errors, the node runs without registers until an administrator restarts it.
+        // After repeated errors, the node runs without registers until a later attempt loads them.
         loaded => Some(loaded?),
     };
     if let Some(end) = registers.as_ref().and_then(DurableCopy::durable_end) {

@@ -110,9 +110,10 @@ fn neither_reads_nor_transactions_starve_on_a_contended_range() {
 /// Registers are read and written while members crash, are partitioned, join and leave.
 #[test]
 fn registers_are_linearizable_during_faults() {
-    let options = Options { registers: true, ..Options::default() };
     let mut moved = 0;
     for seed in 1..=6 {
+        // The profile that a seed draws need not change the voters.
+        let options = Options { registers: true, ..options((seed == 5).then_some(Profile::Churn)) };
         let outcome = run(seed, &options);
         assert_eq!(outcome.violation, None, "seed {seed}");
         assert!(outcome.counts.get("register writes").is_some_and(|count| *count > 20), "seed {seed}: {outcome:?}");
