@@ -19,7 +19,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 #[derive(Debug, Default)]
-struct Published {
+struct PublishedEnd {
     end: Option<DurableEnd>,
     is_final: bool,
 }
@@ -29,7 +29,7 @@ struct Published {
 pub struct EndRecorder {
     dir: DiskPath,
     /// This lock is never held during I/O.
-    published: Mutex<Published>,
+    published: Mutex<PublishedEnd>,
     recorded: Mutex<Option<DurableEnd>>,
 }
 

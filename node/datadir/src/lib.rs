@@ -1,6 +1,6 @@
 //! A member's data directory: starting from it, checking it, and its files other than the log and the registers.
 //!
-//! All access goes through a [`quorate_log::Volume`], so the simulator runs this code on its own disks. The backup
+//! All access goes through a [`quorate_log::DiskVolume`], so the simulator runs this code on its own disks. The backup
 //! commands read a stopped member's files through [`survivor`].
 
 pub mod check;

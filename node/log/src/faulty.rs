@@ -11,8 +11,8 @@
 //! - bit flips, also below the page cache, zeros, misdirected writes and unreadable sectors;
 //! - truncated files, and missing files and directories.
 //!
-//! [`FaultyDisk::root`] gives access to the disk as a [`crate::Volume`]. The disk has no clock, so its user simulates a
-//! call that hangs by making the call later.
+//! [`FaultyDisk::root`] gives access to the disk as a [`crate::DiskVolume`]. The disk has no clock, so its user
+//! simulates a call that hangs by making the call later.
 
 mod contents;
 mod damage;

@@ -1,7 +1,7 @@
 //! The write-ahead log of one member.
 //!
-//! `FORMAT.md` describes the on-disk format. The crate also defines the [`Volume`] on which all files of a member lie,
-//! so that production and the simulator (`FaultyDisk`) run the same code. The log must not use the network or the
+//! `FORMAT.md` describes the on-disk format. The crate also defines the [`DiskVolume`] on which all files of a member
+//! lie, so that production and the simulator (`FaultyDisk`) run the same code. The log must not use the network or the
 //! clock, or interpret entries. Segment files are not recycled.
 
 mod directory;
@@ -34,4 +34,4 @@ pub use recover::has_history;
 pub use repair::{ASIDE_SUFFIX, MissingEntries, Repair, RepairNote, RepairStatus};
 pub use salvage::{LogDamage, LogLoss, SalvagedLog, salvage_log};
 pub use scrub::{Scrub, Scrubbed};
-pub use volume::{DiskPath, FileLocking, FileStat, OpenFile, OpenMode, Volume, VolumeFile, unless_absent};
+pub use volume::{DiskFile, DiskPath, DiskVolume, FileLocking, FileStat, OpenFile, OpenMode, unless_absent};

@@ -1,4 +1,4 @@
-//! The [`Volume`] of the real file system. This is the only module that accesses the files of a data directory.
+//! The [`DiskVolume`] of the real file system. This is the only module that accesses the files of a data directory.
 //!
 //! This module must not retry a failed flush or interpret file contents.
 
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use rustix::fs::{FlockOperation, flock};
 
-use crate::volume::{DiskPath, FileLocking, FileStat, OpenFile, OpenMode, Volume, VolumeFile};
+use crate::volume::{DiskFile, DiskPath, DiskVolume, FileLocking, FileStat, OpenFile, OpenMode};
 use calls::observe;
 pub use calls::{DiskCall, DiskCalls};
 
@@ -30,7 +30,7 @@ fn stat_of(found: Metadata) -> FileStat {
     FileStat { is_dir: found.is_dir(), len_bytes: found.len(), id: (found.dev(), found.ino()), links: found.nlink() }
 }
 
-impl Volume for RealVolume {
+impl DiskVolume for RealVolume {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<OpenFile> {
         let (mut options, path) = (OpenOptions::new(), Arc::from(path));
         match mode {
@@ -105,7 +105,7 @@ impl Seek for RealFile {
     }
 }
 
-impl VolumeFile for RealFile {
+impl DiskFile for RealFile {
     fn stat(&self) -> io::Result<FileStat> {
         observe("examining", &self.path, || self.file.metadata()).map(stat_of)
     }

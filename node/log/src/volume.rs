@@ -1,7 +1,7 @@
 //! The interface through which a member reaches every file of its data directory.
 //!
-//! A [`Volume`] is a real file system or the simulator's disk. Code names a file by a [`DiskPath`], which carries its
-//! volume, so the same code runs on both. The methods have the semantics of the POSIX calls of the same purpose:
+//! A [`DiskVolume`] is a real file system or the simulator's disk. Code names a file by a [`DiskPath`], which carries
+//! its volume, so the same code runs on both. The methods have the semantics of the POSIX calls of the same purpose:
 //! contents are durable after a flush of the file, and names after a flush of their directory. A call that fails may
 //! still have taken effect.
 
@@ -44,7 +44,7 @@ pub enum FileLocking {
     Unlock,
 }
 
-pub trait Volume: Send + Sync {
+pub trait DiskVolume: Send + Sync {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<OpenFile>;
     fn stat(&self, path: &Path) -> io::Result<FileStat>;
     /// The paths of the entries of a directory, in any order.
@@ -61,7 +61,7 @@ pub trait Volume: Send + Sync {
 }
 
 /// An open file or directory.
-pub trait VolumeFile: Read + Write + Seek + fmt::Debug + Send + Sync {
+pub trait DiskFile: Read + Write + Seek + fmt::Debug + Send + Sync {
     fn stat(&self) -> io::Result<FileStat>;
     /// Fills `buf`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&self, offset_bytes: u64, buf: &mut [u8]) -> io::Result<()>;
@@ -79,21 +79,21 @@ pub trait VolumeFile: Read + Write + Seek + fmt::Debug + Send + Sync {
     fn free_bytes(&self) -> io::Result<u64>;
 }
 
-pub type OpenFile = Box<dyn VolumeFile>;
+pub type OpenFile = Box<dyn DiskFile>;
 
-/// A path on a [`Volume`].
+/// A path on a [`DiskVolume`].
 #[derive(Clone)]
 pub struct DiskPath {
-    volume: Arc<dyn Volume>,
+    volume: Arc<dyn DiskVolume>,
     path: PathBuf,
 }
 
 impl DiskPath {
-    pub fn on(volume: Arc<dyn Volume>, path: impl Into<PathBuf>) -> DiskPath {
+    pub fn on(volume: Arc<dyn DiskVolume>, path: impl Into<PathBuf>) -> DiskPath {
         DiskPath { volume, path: path.into() }
     }
 
-    pub fn volume(&self) -> &dyn Volume {
+    pub fn volume(&self) -> &dyn DiskVolume {
         &*self.volume
     }
 

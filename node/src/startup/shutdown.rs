@@ -114,7 +114,7 @@ async fn record_ends(files: Arc<MemberFiles>, log: std::thread::JoinHandle<()>, 
 async fn await_restartable(check: &Arc<DiskCheck>) {
     let (preparing, began) = (check.clone(), Instant::now());
     let mut prepared = tokio::task::spawn_blocking(move || preparing.prepare_stop());
-    let patience = if check.shared.is_only_voter() { STOPS_WITHIN } else { CHECK_WITHIN };
+    let timeout = if check.shared.is_only_voter() { STOPS_WITHIN } else { CHECK_WITHIN };
     let read_bytes = || check.shared.disk.scrub_bytes.load(Ordering::Relaxed);
     let (mut progress, mut had_damage, mut is_refused) = ((read_bytes(), began), false, false);
     while tokio::time::timeout(CHECK_EVERY, &mut prepared).await.is_err() {
@@ -122,7 +122,7 @@ async fn await_restartable(check: &Arc<DiskCheck>) {
         if has_damage || progress.0 != read_bytes() {
             progress = (read_bytes(), Instant::now());
         }
-        if !has_damage && (is_late || progress.1.elapsed() >= patience) {
+        if !has_damage && (is_late || progress.1.elapsed() >= timeout) {
             return tracing::warn!("stopping before the check of the data directory has finished");
         }
         if has_damage && !std::mem::replace(&mut had_damage, true) {

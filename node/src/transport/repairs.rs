@@ -92,11 +92,11 @@ async fn ask_entries(url: &str, peer_tls: &ListenerGroup, hello: &Hello, range: 
 pub(crate) async fn announce_exit(local: &Local, why: &str) {
     let (_, config) = locked(&local.members).clone();
     let hello = &Hello { purpose: ConnectionPurpose::Repair, ..local.hello.clone() };
-    let tell = |peer| async move {
+    let report = |peer| async move {
         let mut stream = connect(&local.urls_of(peer), &local.peer_tls, hello).await?;
         write_frame(&mut stream, &Frame::Welcome { refusal: Some(why.to_owned().into()) }).await
     };
-    join_all(config.members.keys().copied().filter(|peer| *peer != hello.member).map(tell)).await;
+    join_all(config.members.keys().copied().filter(|peer| *peer != hello.member).map(report)).await;
 }
 
 /// Serves requests until the peer closes the connection.

@@ -4,7 +4,7 @@
 use std::io;
 use std::time::Instant;
 
-use quorate_log::{DiskPath, FileLocking, OpenFile, OpenMode, Volume};
+use quorate_log::{DiskPath, DiskVolume, FileLocking, OpenFile, OpenMode};
 
 /// The number of bytes by which a file is truncated at a time while it is being removed.
 pub(super) const SHRINK_BYTES: u64 = 4 << 20;
@@ -70,7 +70,7 @@ pub(super) fn remove_gradually(paths: &[DiskPath]) {
 
 /// Truncates an unlinked file in steps. After each step it sleeps for as long as the step took, so that other writers
 /// can use the disk.
-fn shrink(file: &OpenFile, volume: &dyn Volume) -> io::Result<()> {
+fn shrink(file: &OpenFile, volume: &dyn DiskVolume) -> io::Result<()> {
     let metadata = file.stat()?;
     // Do not truncate a file that another hard link still refers to, for example in a copy of the data directory.
     if metadata.links > 0 {

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use quorate_log::{DiskPath, FileLocking, OpenFile, OpenMode, Volume};
+use quorate_log::{DiskPath, DiskVolume, FileLocking, OpenFile, OpenMode};
 use quorate_state::snapshot::{self, CHUNK_HEADER_BYTES, ChunkHeader, DecodedChunk, RunPosition};
 use quorate_state::{Machine, RestoreError, RestoredMachine, Restorer, RunEnd, View};
 
@@ -260,7 +260,7 @@ pub(super) struct ReadRetries {
 }
 
 impl ReadRetries {
-    fn wait(&mut self, volume: &dyn Volume) -> bool {
+    fn wait(&mut self, volume: &dyn DiskVolume) -> bool {
         if self.tries == 0 {
             return false;
         }

@@ -1,4 +1,4 @@
-//! A simulated disk as a [`Volume`], on which a chosen call can fail before or after it takes effect.
+//! A simulated disk as a [`DiskVolume`], on which a chosen call can fail before or after it takes effect.
 
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::FaultyDisk;
 use super::state::FaultyState;
 use crate::disk::FileId;
-use crate::volume::{DiskPath, FileLocking, FileStat, OpenFile, OpenMode, Volume, VolumeFile, unless_absent};
+use crate::volume::{DiskFile, DiskPath, DiskVolume, FileLocking, FileStat, OpenFile, OpenMode, unless_absent};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VolumeCall {
@@ -93,7 +93,7 @@ fn text(path: &Path) -> &str {
 
 struct FaultyVolume(FaultyDisk);
 
-impl Volume for FaultyVolume {
+impl DiskVolume for FaultyVolume {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<OpenFile> {
         let (mut state, path) = (self.0.state(), text(path));
         let inode = match mode {
@@ -204,7 +204,7 @@ impl Seek for FaultyFile {
     }
 }
 
-impl VolumeFile for FaultyFile {
+impl DiskFile for FaultyFile {
     fn stat(&self) -> io::Result<FileStat> {
         self.call(VolumeCall::Read, |state, inode| state.begin_read().map(|()| state.stat(inode)))
     }
