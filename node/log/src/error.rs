@@ -81,8 +81,8 @@ pub enum LogError {
     /// Another process removed or changed a file of the open log.
     #[error(
         "log/{file} in the data directory was deleted, moved, replaced, truncated or unmounted: if the directory is intact elsewhere, \
-         put it back before this member starts again; otherwise replace this member under a new id, or restore a backup if it \
-         was the only member"
+         put it back before this member starts again; otherwise replace this member under a new id, or, if it was the only \
+         member, follow docs/operate/disk-faults.md#recover-the-only-voter"
     )]
     Vanished { file: String },
     /// Data that was durable is corrupt. The log is left unchanged.
