@@ -24,13 +24,20 @@ struct PublishedEnd {
     is_final: bool,
 }
 
+#[derive(Debug, Default)]
+struct RecordedEnd {
+    end: Option<DurableEnd>,
+    /// Whether the last renewal has failed. It may have left a readable file whose name is not durable.
+    has_failed: bool,
+}
+
 /// The end of one store.
 #[derive(Debug)]
 pub struct EndRecorder {
     dir: DiskPath,
     /// This lock is never held during I/O.
     published: Mutex<PublishedEnd>,
-    recorded: Mutex<Option<DurableEnd>>,
+    recorded: Mutex<RecordedEnd>,
 }
 
 impl EndRecorder {
@@ -50,16 +57,20 @@ impl EndRecorder {
 
     fn renew(&self) -> io::Result<()> {
         let mut recorded = locked(&self.recorded);
-        if let Some(end) = self.current().filter(|end| Some(*end) != *recorded) {
+        if let Some(end) = self.current().filter(|end| Some(*end) != recorded.end) {
+            let had_failed = std::mem::replace(&mut recorded.has_failed, true);
             end.write(&mut DiskDirectory::beside(&self.dir)?)?;
-            *recorded = Some(end);
+            if had_failed {
+                self.dir.sync()?;
+            }
+            *recorded = RecordedEnd { end: Some(end), has_failed: false };
         }
         Ok(())
     }
 
     /// Makes the next renewal write the record even if the end has not advanced, which replaces a damaged record.
     pub(crate) fn distrust_record(&self) {
-        *locked(&self.recorded) = None;
+        locked(&self.recorded).end = None;
     }
 }
 
@@ -88,5 +99,32 @@ impl DurableEnds {
             recorder.distrust_record();
         }
         self.renew().or_else(|_| self.renew())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_log::FaultyDisk;
+    use quorate_log::faulty::{CallFailure, Survival, VolumeCall};
+
+    use super::*;
+
+    #[test]
+    fn a_new_record_survives_a_power_cut_after_any_number_of_failed_directory_flushes() {
+        for failures in 0..4 {
+            let disk = FaultyDisk::new(1);
+            let (dir, ends) = (disk.root().join(LOG), DurableEnds::of(&disk.root()));
+            dir.create_dir().and_then(|()| disk.root().sync()).unwrap();
+            let end = DurableEnd { store: 7, position: 3, last_index: 5 };
+            assert!(ends.log.publish(end));
+            let _ = (0..=failures).find(|attempt| {
+                let (call, skipped) = (VolumeCall::FlushDirectory, if *attempt < failures { 0 } else { u64::MAX });
+                disk.fail_call(CallFailure { path_prefix: LOG, call, skipped, takes_effect: false });
+                ends.renew().is_ok()
+            });
+            disk.power_loss(Survival::Nothing);
+            let read = DurableEnd::read(&mut DiskDirectory::read_only(&dir).unwrap(), end.store).unwrap();
+            assert_eq!(read, end, "after {failures} failures");
+        }
     }
 }
