@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
-use quorate_datadir::start::{self, DirectoryState, LostCheckpoint, OpenedDirectory, PermanentLoss, mark_if_permanent};
+use quorate_datadir::start::{
+    self, DirectoryState, LostCheckpoint, OpenedDirectory, PermanentLoss, REPAIRS_MAX, mark_if_permanent,
+};
 use quorate_datadir::vote_promise::VotePromise;
 use quorate_datadir::{starts, swap};
 use quorate_log::{DiskDirectory, LogError, MissingEntries, Repair, RepairStatus};
 use quorate_raft::types::{Entry, MemberId, Payload, SnapshotMeta};
 use quorate_register::DurableCopy;
-use quorate_state::ClusterVersion;
 
 use crate::oracle::{SimViolation, hold};
 use crate::registers::{self, RegisterTags};
@@ -22,7 +23,6 @@ use crate::storage::Storage;
 use crate::transfers::SnapshotOffer;
 use crate::world::World;
 
-const REPAIRS_MAX: u32 = 3;
 /// Checkpoints have small chunks, so that a transfer can be interrupted within a file.
 const CHUNK_BYTES: usize = 8 << 10;
 
@@ -215,7 +215,7 @@ impl World {
     }
 
     fn copy_checkpoint(&mut self, lost: LostCheckpoint, peers: &[MemberId]) -> Result<()> {
-        if lost.config.members.len() < 2 || lost.cluster_version < ClusterVersion::V0_7 {
+        if !lost.may_ask_peers() {
             return Err(lost.error);
         }
         let processes = peers.iter().filter_map(|id| self.members[id].process.as_ref());

@@ -22,6 +22,8 @@ use crate::{durable_file, versions};
 /// The first delay before retrying a failed read of the log. It doubles up to the maximum.
 const READ_PAUSE: Duration = Duration::from_millis(100);
 const READ_PAUSE_MAX: Duration = Duration::from_millis(1_600);
+/// A start needs at most two repairs, one of the log and one of the checkpoint, unless the disk keeps failing.
+pub const REPAIRS_MAX: u32 = 3;
 
 /// An error marker for damage that neither a restart nor another member can repair. The member reports such damage, so
 /// that the operator can replace the member without waiting for a timeout.
@@ -60,7 +62,14 @@ pub struct LostCheckpoint {
     pub snapshots: Arc<Snapshots>,
     pub owner: DirectoryOwner,
     pub config: Membership,
-    pub cluster_version: ClusterVersion,
+    cluster_version: ClusterVersion,
+}
+
+impl LostCheckpoint {
+    /// Whether the member has peers, and they understand a request for their checkpoint.
+    pub fn may_ask_peers(&self) -> bool {
+        self.config.members.len() >= 2 && self.cluster_version >= ClusterVersion::V0_7
+    }
 }
 
 /// A directory from which the member can start.

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use futures::future::join_all;
 use quorate_datadir::halted::HaltRecord;
 use quorate_datadir::layout;
-use quorate_datadir::start::{self, DirectoryState, IntactDirectory, OpenedDirectory, PermanentLoss};
+use quorate_datadir::start::{self, DirectoryState, IntactDirectory, OpenedDirectory, PermanentLoss, REPAIRS_MAX};
 use quorate_log::OpenFile;
 use quorate_raft::types::{MemberId, Membership};
 use quorate_state::Machine;
@@ -18,9 +18,6 @@ use crate::api;
 use crate::config::args::Args;
 use crate::tls::Tls;
 use crate::transport::DamagedMember;
-
-/// A start needs at most two repairs, one of the log and one of the checkpoint, unless the disk keeps failing.
-const REPAIRS_MAX: u32 = 3;
 
 /// Creates and locks the data directory. It stays locked until the result is dropped.
 pub(super) fn take(args: &Args) -> Result<OpenFile> {

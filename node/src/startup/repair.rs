@@ -10,7 +10,6 @@ use anyhow::{Context, Result};
 use quorate_datadir::start::{self, LostCheckpoint, mark_if_permanent};
 use quorate_log::{DirectoryOwner, LogError, Options, Repair, RepairStatus};
 use quorate_raft::types::{ConfigId, MemberId, Membership, SnapshotMeta};
-use quorate_state::ClusterVersion;
 use quorate_state::history::FIRST_INCARNATION;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -85,7 +84,7 @@ impl StartRepair<'_> {
     /// Replaces a lost checkpoint with that of another member. Any member's will do, because a checkpoint holds only
     /// committed entries, and this member's votes and later entries are in its intact log.
     pub(super) async fn checkpoint(&self, lost: LostCheckpoint) -> Result<()> {
-        if lost.config.members.len() < 2 || lost.cluster_version < ClusterVersion::V0_7 {
+        if !lost.may_ask_peers() {
             return Err(lost.error);
         }
         let what = format!("the log starts after index {}, but no checkpoint up to there can be read", lost.index_min);
