@@ -213,11 +213,19 @@ fn a_read_error_during_open_changes_nothing() {
     disk.process_crash();
     let mut failures = 0;
     // A failed read of the meta file is repeated for each slot, so not every failure ends the open.
-    for reads in 0..40 {
+    for reads in 0.. {
+        let injected = disk.failure_count();
         disk.fail_read_after(reads);
         let opened = Log::open(disk.clone(), options(2), Some(&ID));
         disk.heal_reads();
-        let Err(error) = opened else { continue };
+        let error = match opened {
+            Ok(_) if disk.failure_count() == injected => break,
+            Ok((_, found)) => {
+                assert_eq!(found.entries.len(), 20, "read {reads}");
+                continue;
+            }
+            Err(error) => error,
+        };
         assert!(error.is_of_reading(), "read {reads}: {error}");
         let (_, found) = Log::open(disk.fork(1), options(3), Some(&ID)).expect("the retry succeeds");
         assert_eq!(found.entries.len(), 20, "read {reads}");
