@@ -55,8 +55,7 @@ impl Survivor {
             .with_context(|| format!("data directory {}", data_dir.display()))
     }
 
-    /// Like [`Survivor::read_with`], on any volume.
-    pub fn read_files(data_dir: &DiskPath, policy: DataLoss) -> Result<Survivor> {
+    fn read_files(data_dir: &DiskPath, policy: DataLoss) -> Result<Survivor> {
         data_dir.list().context("it cannot be read")?;
         ensure!(!swap::is_interrupted(data_dir)?, "a recovery was interrupted: start the member to complete it");
         ensure!(data_dir.join(LOG).is_present()?, "it has no write-ahead log: give the --data-dir of a member");

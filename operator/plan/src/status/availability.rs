@@ -74,9 +74,6 @@ pub(super) fn not_led(facts: &StatusFacts<'_>) -> Option<ConditionText> {
             format!("the leader has not reached a majority for {} ms", w.quorum_confirmed_age_ms),
         ),
         _ if answering == 1 => no(Reason::ElectionInProgress, "one member answers, and it is not the leader"),
-        Some(_) | None => no(
-            Reason::ElectionInProgress,
-            format!("{}, and none is the leader", counted_as(answering, "member answers", "members answer")),
-        ),
+        Some(_) | None => no(Reason::ElectionInProgress, format!("{answering} members answer, and none is the leader")),
     })
 }
