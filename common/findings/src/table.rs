@@ -222,7 +222,8 @@ reasons! {
     RegistersLost {
         rank: Independent,
         meaning: "A member's registers are missing or corrupt, so it does not count toward register quorums.",
-        remedy: "Replace the member.",
+        remedy: "Correct any `DiskError` first. Replace the member only if the finding lasts and a majority of the \
+                 voters still serves registers.",
         page: "alerts.md#quorateregisterslost",
     }
     Inconsistent {
