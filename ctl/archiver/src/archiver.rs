@@ -1,14 +1,14 @@
 //! The state that the archiver's tasks share.
 
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
-use quorate_client::ClientConfig;
 use quorate_process::locked;
+use quorate_repository::clock::Instant;
 use quorate_repository::{Repository, Result};
 
-use crate::log_client::ClusterLogClient;
 use crate::options::ArchiveOptions;
+use crate::source::ArchivedCluster;
 use crate::status::{ArchiverActivity, ArchiverState, ArchiverStatus, BackupScan};
 
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -16,7 +16,7 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Archiver {
     pub(crate) options: ArchiveOptions,
-    pub(crate) source: Arc<ClusterLogClient>,
+    pub(crate) source: Box<dyn ArchivedCluster>,
     pub(crate) log: fn(&str),
     pub(crate) repository: Repository,
     state: Mutex<ArchiverState>,
@@ -24,8 +24,12 @@ pub struct Archiver {
 }
 
 impl Archiver {
-    pub fn new(repository: Repository, cluster: ClientConfig, options: ArchiveOptions, log: fn(&str)) -> Archiver {
-        let source = ClusterLogClient::new(cluster);
+    pub fn new(
+        repository: Repository,
+        source: Box<dyn ArchivedCluster>,
+        options: ArchiveOptions,
+        log: fn(&str),
+    ) -> Archiver {
         Archiver { options, source, log, repository, state: Mutex::default(), started: Instant::now() }
     }
 

@@ -5,12 +5,11 @@
 //! times in the future are replaced.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
 
-use jiff::Timestamp;
 use quorate_proto::quorate::v1::{LogMark, ReadLogResponse};
 use quorate_repository::FailureReason::InvalidConfiguration;
 use quorate_repository::Result;
+use quorate_repository::clock::{self, Instant};
 
 /// The maximum tolerated clock skew between a member and the archiver. It is much longer than a response can take, so a
 /// slow response is not mistaken for skew.
@@ -25,7 +24,7 @@ pub(crate) struct ClockGuard {
 
 /// The current time in Unix microseconds.
 pub fn unix_us() -> u64 {
-    Timestamp::now().as_microsecond().try_into().unwrap_or_default()
+    clock::now().as_microsecond().try_into().unwrap_or_default()
 }
 
 /// Returns the time of a response by the archiver's clock. The request was sent at `asked_us`.

@@ -9,6 +9,7 @@ mod maintenance;
 mod options;
 mod run;
 mod shipping;
+mod source;
 mod status;
 
 pub use archiver::Archiver;
@@ -16,4 +17,5 @@ pub use clock::unix_us;
 pub use cut::{CutCluster, save_cut};
 pub use log_client::{BaseDownload, ClusterLogClient};
 pub use options::ArchiveOptions;
+pub use source::{ArchivedCluster, LogReceiver, SnapshotChunks};
 pub use status::{ArchiverStatus, BackupScan, render_metric};

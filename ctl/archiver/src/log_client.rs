@@ -180,8 +180,8 @@ impl ClusterLogClient {
         self.client(&url).await
     }
 
-    /// Like [`ClusterLogClient::read_entries`], but reports `LogDiverged` as `LogGap`, because either error ends the
-    /// timeline. Times are by the archiver's clock, and `receive` also gets how far the member's clock is ahead.
+    /// Like [`ClusterLogClient::read_entries`], but times are by the archiver's clock, and `receive` also gets how far
+    /// the member's clock is ahead.
     pub(crate) async fn read_log(
         &self,
         history: HistoryId,
@@ -197,8 +197,7 @@ impl ClusterLogClient {
             let skew_us = if skew_us.unsigned_abs() > TOLERANCE_US { skew_us } else { clock.skew_us };
             receive(message, skew_us)
         };
-        let result = self.read_messages(history, after, message_timeout, convert).await;
-        result.map_err(|error| if error.reason == LogDiverged { LogGap.error(error.message) } else { error })
+        self.read_messages(history, after, message_timeout, convert).await
     }
 
     /// Passes the log entries after `after` to `receive`, possibly with duplicates, until the log ends or `receive`

@@ -5,23 +5,24 @@
 //! immutable, and archives of earlier releases need no conversion.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use futures::TryStreamExt;
 use quorate_archive::{ArchiveListing, ArchiveName, BaseManifest, BasePart, ReplayPlan};
 use quorate_process::locked;
 use quorate_proto::quorate::v1::ReadRegistersResponse;
 use quorate_repository::FailureReason::{AccessDenied, Corrupt, DeletionRefused};
+use quorate_repository::clock::{Instant, timeout};
 use quorate_repository::{
     BackupScanner, BackupState, LISTING_PAGE, LogScan, LogScanner, RefusedDeletions, RepositoryError, Result,
     StoredObject,
 };
 use tokio::sync::Mutex;
-use tokio::time::timeout;
 
 use crate::archiver::RETRY_PAUSE;
 use crate::clock::{ClockGuard, own_mark, unix_us};
-use crate::log_client::BaseDownload;
 use crate::shipping::TimelineWriter;
+use crate::source::SnapshotChunks;
 use crate::status::{ArchiverActivity, BackupScan};
 
 const PART_BYTES: usize = 8 << 20;
@@ -220,12 +221,12 @@ impl TimelineWriter<'_> {
 
     /// Sleeps for `duration` and returns true. If the timeline ends first, returns false immediately.
     async fn pause(&self, duration: Duration) -> bool {
-        timeout(duration, self.shipped.subscribe().wait_for(|shipped| shipped.is_final)).await.is_err()
+        timeout(duration, self.shipped.subscribe().wait_for(|shipped| shipped.is_final)).await.is_none()
     }
 
     async fn copy_registers(&self, copied: &RegisterCopy) -> Result<()> {
         let mut previous = copied.lock().await;
-        let copy = self.archiver.source.registers(self.folder.history).await?;
+        let copy = self.archiver.source.register_copy(self.folder.history).await?;
         // After a backward step of the clock, a restore could otherwise prefer an older copy with a later time.
         let preferred = self.archiver.state().listing.registers_at(copy.time_us);
         let is_stored = previous.as_ref().is_some_and(|(name, stored)| {
@@ -307,12 +308,13 @@ impl TimelineWriter<'_> {
 
     async fn store_base(&self) -> Result<()> {
         let asked_us = unix_us();
-        let mut download = self.archiver.source.snapshot(self.folder.history).await?;
-        download.mark = own_mark(download.mark, asked_us);
-        let name = ArchiveName::base(self.timeline, &download.mark);
-        let mut manifest = BaseManifest { mark: download.mark, parts: 0 };
+        let (mark, download) = self.archiver.source.base(self.folder.history).await?;
+        let mark = own_mark(mark, asked_us);
+        let name = ArchiveName::base(self.timeline, &mark);
+        let mut manifest = BaseManifest { mark, parts: 0 };
         let (taken, is_first) = (Some(Instant::now()), self.archiver.state().needs_base);
         let stored = tokio::select! {
+            biased;
             stored = self.store_parts(name, download, &mut manifest.parts) => stored.map(|()| true),
             _ = self.pause(Duration::MAX), if !is_first => Ok(false),
         };
@@ -347,11 +349,11 @@ impl TimelineWriter<'_> {
 
     /// Uploads a base snapshot in parts. Each part is read back and compared, because retention will delete older bases
     /// once this base exists.
-    async fn store_parts(&self, base: ArchiveName, mut download: BaseDownload, count: &mut u64) -> Result<()> {
+    async fn store_parts(&self, base: ArchiveName, mut download: SnapshotChunks, count: &mut u64) -> Result<()> {
         loop {
             let (mut part, mut bytes) = (BasePart::default(), 0);
             while bytes < PART_BYTES
-                && let Some(chunk) = download.chunk().await?
+                && let Some(chunk) = download.try_next().await?
             {
                 bytes += chunk.len();
                 part.chunks.push(chunk);

@@ -24,8 +24,8 @@
 
 use std::time::Duration;
 
+use quorate_repository::clock::{sleep, timeout};
 use quorate_repository::{ArchiveFolder, HistoryId, Result};
-use tokio::time::{sleep, timeout};
 
 use crate::archiver::{Archiver, RETRY_PAUSE};
 use crate::clock::{own_mark, unix_us};
@@ -49,11 +49,13 @@ impl Archiver {
         let (mut stop, mut ended) = (std::pin::pin!(stop), None);
         loop {
             let writer = tokio::select! {
+                biased;
                 writer = self.open(ended) => writer,
                 () = &mut stop => return false,
             };
             let mut writing = std::pin::pin!(writer.run());
             tokio::select! {
+                biased;
                 index = &mut writing => {
                     ended = Some(TimelineEnd { history: writer.folder.history, timeline: writer.timeline, index });
                 }
@@ -80,7 +82,7 @@ impl Archiver {
     async fn try_open(&self, ended: Option<TimelineEnd>) -> Result<TimelineWriter<'_>> {
         self.state().waits_for_cluster = true;
         let asked_us = unix_us();
-        let (history, now) = self.source.survey().await?;
+        let (history, now) = self.source.log_end(false).await?;
         let now = own_mark(now, asked_us);
         self.state().waits_for_cluster = false;
         let folder = ArchiveFolder { repository: self.repository.clone(), history };

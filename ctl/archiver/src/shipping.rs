@@ -7,15 +7,15 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::{Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_archive::{ArchiveName, LogSegment};
 use quorate_process::locked;
 use quorate_proto::quorate::v1::{CommittedEntry, LogMark, ReadLogResponse};
-use quorate_repository::FailureReason::{AccessDenied, LogGap, StorageUnreachable};
+use quorate_repository::FailureReason::{AccessDenied, LogDiverged, LogGap, StorageUnreachable};
+use quorate_repository::clock::{Instant, sleep, timeout};
 use quorate_repository::{ArchiveFolder, Result};
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
 
 use crate::archiver::{Archiver, RETRY_PAUSE};
 use crate::clock::StepDetector;
@@ -124,15 +124,14 @@ impl TimelineWriter<'_> {
         while self.stopped.get().is_none_or(|stopped| locked(&self.buffer).read_at < Some(*stopped)) {
             let result = async {
                 if suspects_gap || failures > 0 || surveyed.elapsed() >= SURVEY_INTERVAL {
-                    let source = &self.archiver.source;
-                    if suspects_gap { source.full_survey().await } else { source.survey().await }?;
+                    self.archiver.source.log_end(suspects_gap).await?;
                     surveyed = Instant::now();
-                    self.archiver.report(ArchiverActivity::Clock, self.archiver.source.clock.check());
+                    self.archiver.report(ArchiverActivity::Clock, self.archiver.source.check_clock());
                 }
                 self.read_once(time_limit(failures)).await
             };
             let result = result.await;
-            let is_gap = result.as_ref().is_err_and(|error| error.reason == LogGap);
+            let is_gap = result.as_ref().is_err_and(|error| matches!(error.reason, LogGap | LogDiverged));
             let suspected_gap = std::mem::replace(&mut suspects_gap, is_gap);
             match result {
                 // Treat a gap as final only after all members have been queried, because a slow member may have the
@@ -159,8 +158,8 @@ impl TimelineWriter<'_> {
             return Ok(());
         }
         let (began, after) = (Instant::now(), locked(&self.buffer).segment.end());
-        let receive = |message, skew_us| self.receive(message, skew_us);
-        let reading = self.archiver.source.read_log(self.folder.history, after, limit, receive);
+        let mut receive = |message, skew_us| self.receive(message, skew_us);
+        let reading = self.archiver.source.log_after(self.folder.history, after, limit, &mut receive);
         if reading.await?.is_continue() {
             locked(&self.buffer).read_at = Some(began);
         }
@@ -193,7 +192,7 @@ impl TimelineWriter<'_> {
         while !self.shipped.borrow().is_final {
             self.archiver.state().waits_for_cluster = true;
             let pause = (self.archiver.options.max_lag / 3).saturating_sub(sealed.elapsed());
-            tokio::select! { () = sleep(pause) => {}, () = self.upload_now.notified() => {} }
+            timeout(pause, self.upload_now.notified()).await;
             sealed = Instant::now();
             if let Some(read_at) = self.idle_until() {
                 self.shipped.send_modify(|shipped| shipped.writes_until = Some(read_at));
@@ -251,7 +250,7 @@ impl TimelineWriter<'_> {
         for failures in 0.. {
             let limit = time_limit(failures) + allowance;
             let slow =
-                |_| Err(StorageUnreachable.error(format!("the storage did not accept a segment within {limit:?}")));
+                || Err(StorageUnreachable.error(format!("the storage did not accept a segment within {limit:?}")));
             let result = match timeout(limit, self.put(name, segment)).await.unwrap_or_else(slow) {
                 // A write-once bucket may already contain this segment, uploaded by another archiver with different
                 // times in its log marks.

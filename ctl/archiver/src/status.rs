@@ -1,11 +1,11 @@
 //! The status and metrics of the archiver.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use jiff::Timestamp;
 use quorate_archive::{ArchiveListing, ArchiveName};
 use quorate_repository::FailureReason::{ClusterUnavailable, StorageUnreachable};
+use quorate_repository::clock::{self, Instant};
 use quorate_repository::{BackupState, HistoryId, HistoryWindow, RepositoryError};
 use serde::Serialize;
 
@@ -79,7 +79,7 @@ impl ArchiverState {
             .history
             .zip(self.restorable().windows().pop())
             .map(|(id, window)| HistoryWindow::of_archive(id, window));
-        let age_of_window = || Timestamp::now().duration_since(window?.to_time).try_into().ok();
+        let age_of_window = || clock::now().duration_since(window?.to_time).try_into().ok();
         let lag = self.archived_at.map(|at| at.elapsed()).or_else(age_of_window).unwrap_or(uptime);
         let overdue = (lag.min(uptime) > max_lag && !self.needs_base).then(|| {
             let (reason, cause) =

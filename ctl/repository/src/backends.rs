@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::client::HttpConnector;
+use object_store::client::{HttpClient, HttpConnector};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
-use object_store::{BackoffConfig, ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 use url::Url;
 
 use crate::connector::StorageConnector;
@@ -46,6 +46,28 @@ impl RepositoryOptions {
         let directory = if let StorageLocation::Directory(path) = location { Some(path) } else { None };
         let (_, root) = RepositoryOptions { prefix: None, ..self.clone() }.location()?;
         Ok(Repository::new(store, directory, root, keys, timeout).with_extras(extras).with_prefix(prefix))
+    }
+}
+
+#[derive(Debug)]
+struct GivenClient(HttpClient);
+
+impl HttpConnector for GivenClient {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(self.0.clone())
+    }
+}
+
+impl Repository {
+    /// Opens the S3 bucket `bucket` of a service in this process, for tests. `service` receives every request, unsigned.
+    pub fn in_process(service: HttpClient, key_file: Option<&[u8]>) -> Result<Repository> {
+        let builder = AmazonS3Builder::new().with_endpoint("http://127.0.0.1").with_bucket_name("bucket");
+        let builder = builder.with_access_key_id("test").with_secret_access_key("test").with_skip_signature(true);
+        let builder = builder.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
+        let store =
+            configured(builder.with_disable_bulk_delete(true).with_http_connector(GivenClient(service)).build())?;
+        let keys = key_file.map(Keyring::parse).transpose()?.unwrap_or_default();
+        Ok(Repository::new(Arc::new(store), None, String::new(), keys, DEFAULT_TIMEOUT))
     }
 }
 

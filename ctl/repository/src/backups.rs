@@ -1,13 +1,14 @@
 //! Uploads and downloads backup files. The `progress` callbacks receive the number of bytes transferred and the total
 //! size.
 
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use futures::TryStreamExt;
 use jiff::Timestamp;
 use quorate_backup::{BackupFile, Contents};
-use tokio::fs::File;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::error::FailureReason::{Corrupt, StorageUnreachable};
 use crate::error::Result;
@@ -16,8 +17,9 @@ use crate::inventory::{BackupHealth, StoredBackup};
 use crate::manifest::{BackupManifest, BackupName, FORMAT, MANIFEST};
 use crate::parts::{PartWriter, StoredParts};
 use crate::store::Repository;
+use crate::system::blocking;
 
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: u64 = 1 << 20;
 
 impl BackupManifest {
     /// Describes a local file for [`Repository::upload`].
@@ -81,15 +83,16 @@ impl Repository {
         path: &Path,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<()> {
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path).await?;
+        let path = path.to_owned();
+        let mut file =
+            blocking(move || Ok(File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?))
+                .await?;
         let (mut parts, mut done) = (self.reader(&manifest.data), 0);
         while let Some(part) = parts.try_next().await? {
-            file.write_all(&part).await?;
-            file.flush().await?;
+            done += part.len() as u64;
             // Sync after each part. One large sync at the end would stall the Raft log writes of a member that uses the
             // same disk.
-            file.sync_data().await?;
-            done += part.len() as u64;
+            file = blocking(move || Ok(file.write_all(&part).and_then(|()| file.sync_data()).map(|()| file)?)).await?;
             progress(done, manifest.data.bytes);
         }
         Ok(())
@@ -106,16 +109,19 @@ pub(crate) async fn check_file(manifest: &BackupManifest, path: &Path) -> Result
         }
         Ok(file)
     };
-    crate::system::blocking(move || BackupFile::read_transferred(&path, check)).await
+    blocking(move || BackupFile::read_transferred(&path, check)).await
 }
 
 async fn copy(path: &Path, mut writer: PartWriter, mut progress: impl FnMut(u64, u64)) -> Result<StoredParts> {
-    let mut file = File::open(path).await?;
-    let (total, mut done, mut buffer) = (file.metadata().await?.len(), 0, vec![0; READ_BYTES]);
-    while let count @ 1.. = file.read(&mut buffer).await? {
+    let path = path.to_owned();
+    let (mut file, total) = blocking(move || Ok((File::open(&path)?, path.metadata()?.len()))).await?;
+    let mut done = 0;
+    while done < total {
+        let mut buffer = vec![0; (total - done).min(READ_BYTES) as usize];
+        (file, buffer) = blocking(move || Ok(file.read_exact(&mut buffer).map(|()| (file, buffer))?)).await?;
         progress(done, total);
-        writer.write(&buffer[..count]).await?;
-        done += count as u64;
+        writer.write(&buffer).await?;
+        done += buffer.len() as u64;
     }
     writer.finish().await.inspect(|_| progress(done, total))
 }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::clock;
 use crate::history::HistoryId;
 use crate::store::Repository;
 
@@ -22,7 +23,7 @@ impl Repository {
         }
         let mut found = Vec::new();
         // After a timeout, the folders that were found until then are still useful.
-        let _ = tokio::time::timeout(SEARCH_LIMIT, self.find_used_folders(&mut found)).await;
+        let _ = clock::timeout(SEARCH_LIMIT, self.find_used_folders(&mut found)).await;
         let missing = format!("the repository has no backup in the folder {folder:?}");
         if found.is_empty() {
             return missing;

@@ -6,6 +6,7 @@
 mod archive;
 mod backends;
 mod backups;
+pub mod clock;
 mod common_cut;
 mod connector;
 mod envelope;

@@ -10,9 +10,9 @@ mod unreadable_tests;
 
 use std::path::Path;
 
-use jiff::Timestamp;
 use quorate_units::counted;
 
+use crate::clock;
 use crate::common_cut::complete_cut;
 use crate::error::FailureReason::{AmbiguousHistory, Corrupt, LastVerifiedBackup, StorageFull, StorageUnreachable};
 use crate::error::{RepositoryError, Result};
@@ -45,7 +45,7 @@ impl Repository {
         policy: RetentionPolicy,
         dry_run: bool,
     ) -> PruneOutcome {
-        let (now, mut outcome) = (Timestamp::now(), PruneOutcome::default());
+        let (now, mut outcome) = (clock::now(), PruneOutcome::default());
         let mut folders = Vec::new();
         for backup in self.removable(inventory, history, policy, &mut outcome.failures).await {
             folders.push((&backup.manifest.data.folder, Some(&backup.manifest.name)));
@@ -84,7 +84,7 @@ impl Repository {
         policy: RetentionPolicy,
     ) -> PruneOutcome {
         let (history, mut inventory) = (backup.manifest.history, inventory.clone());
-        if policy.expired(&inventory, history, Timestamp::now()).iter().any(|old| old.manifest == backup.manifest) {
+        if policy.expired(&inventory, history, clock::now()).iter().any(|old| old.manifest == backup.manifest) {
             inventory.backups.retain(|other| other.manifest != backup.manifest);
         }
         self.prune(&inventory, history, policy, false).await
@@ -99,7 +99,7 @@ impl Repository {
         policy: RetentionPolicy,
         failures: &mut Vec<RepositoryError>,
     ) -> Vec<&'a StoredBackup> {
-        let (now, cautious) = (Timestamp::now(), inventory.with_incomplete_failed());
+        let (now, cautious) = (clock::now(), inventory.with_incomplete_failed());
         let mut expired = policy.expired(inventory, history, now);
         // Remove a backup only if it also expires when incomplete backups count as failed. An incomplete backup then
         // cannot cause another backup to expire. It does not expire early itself either, in case the listing is wrong.
@@ -151,7 +151,7 @@ impl Repository {
         let inventory = self.inventory().await?;
         let expired = self.removable(&inventory, manifest.history, policy, &mut Vec::new()).await;
         let reclaimable: u64 = expired.iter().map(|backup| backup.manifest.data.bytes).sum();
-        if reclaimable < tokio::fs::metadata(file).await?.len() {
+        if reclaimable < file.metadata()?.len() {
             return Err(full);
         }
         let removed = self.prune(&inventory, manifest.history, policy, false).await.backups.len();

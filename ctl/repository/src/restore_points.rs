@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use quorate_archive::{ArchiveError, ArchiveListing, RestoreTarget};
 
+use crate::clock;
 use crate::common_cut::common_cut;
 use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound, LogGap, TargetOutsideWindow};
 use crate::error::Result;
@@ -178,7 +179,7 @@ impl RestorePoints {
             (RestorePoint::Backup(backup), format!("backup {}", backup.manifest.name), backup.window())
         };
         // A point that is dated far in the future shows a wrong clock and not a rollback, unless this clock is behind.
-        let (now, mut ends) = (Timestamp::now(), self.ends());
+        let (now, mut ends) = (clock::now(), self.ends());
         ends.retain(|end| window.to_time > now || end.time.duration_since(now).as_hours() < 24);
         ensure_not_rolled_back(&source, window, &ends)?;
         self.inventory.ensure_readable_since(window.to_time, selector.history)?;

@@ -8,11 +8,12 @@
 //! they are never recorded in the repository.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
+use crate::clock::Instant;
 use crate::error::FailureReason::{ColdStorage, Corrupt};
 use crate::error::Result;
 use crate::history::HistoryId;

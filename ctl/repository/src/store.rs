@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStore, ObjectStoreExt};
 
+use crate::clock;
 use crate::envelope::Keyring;
 use crate::error::FailureReason::{
     AccessDenied, BucketNotFound, Corrupt, InvalidConfiguration, StorageUnreachable, UnsupportedFormat, WrongKey,
@@ -302,7 +303,7 @@ impl Repository {
     }
 
     async fn limited<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
-        tokio::time::timeout(self.timeout, request).await.unwrap_or_else(|_| {
+        clock::timeout(self.timeout, request).await.unwrap_or_else(|| {
             Err(StorageUnreachable.error(format!(
                 "the storage did not complete a request within {:?}; check the storage service, or raise --storage-timeout",
                 self.timeout

@@ -4,6 +4,9 @@ use crate::error::{FailureReason, Result};
 
 /// Runs file or CPU work off the runtime, so that timeouts and signals are still handled.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    if crate::clock::is_virtual() {
+        return work();
+    }
     tokio::task::spawn_blocking(work).await.map_err(|error| FailureReason::Failed.error(error.to_string()))?
 }
 

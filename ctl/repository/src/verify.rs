@@ -19,6 +19,7 @@ use quorate_state::transaction::describe_transactions;
 use tokio::process::Command;
 
 use crate::backups::check_file;
+use crate::clock;
 use crate::error::FailureReason::{Corrupt, InvalidConfiguration, VerificationFailed};
 use crate::error::Result;
 use crate::history::HistoryId;
@@ -34,7 +35,8 @@ const REQUIREMENTS: &str = "verification needs as much memory as a member, and d
 
 #[derive(Debug)]
 pub struct Verifier {
-    node: PathBuf,
+    /// The member program for the trial restore.
+    node: Option<PathBuf>,
     scratch_dir: PathBuf,
 }
 
@@ -50,7 +52,12 @@ fn find_program(name: &str) -> Result<PathBuf> {
 
 impl Verifier {
     pub fn new(scratch_dir: PathBuf) -> Result<Verifier> {
-        Ok(Verifier { node: find_program("quorate-node")?, scratch_dir })
+        Ok(Verifier { node: Some(find_program("quorate-node")?), scratch_dir })
+    }
+
+    /// Returns a verifier that compares a backup with its manifest but starts no process, for tests with a virtual clock.
+    pub fn without_trial_restore(scratch_dir: PathBuf) -> Verifier {
+        Verifier { node: None, scratch_dir }
     }
 
     /// Verifies a backup and records the result in the repository and in `backup`. A failure that is not the backup's
@@ -67,7 +74,7 @@ impl Verifier {
         // clock was ahead.
         let previous = backup.health.checked_at().unwrap_or_default().as_millisecond();
         let now =
-            Timestamp::from_millisecond(Timestamp::now().as_millisecond().max(previous + 1)).unwrap_or(Timestamp::MAX);
+            Timestamp::from_millisecond(clock::now().as_millisecond().max(previous + 1)).unwrap_or(Timestamp::MAX);
         let (health, detail) = match &checked {
             Ok(()) => (BackupHealth::Verified(now), Bytes::new()),
             Err(error) if error.reason == Corrupt => (BackupHealth::Failed(now), error.message.clone().into()),
@@ -103,22 +110,22 @@ impl Verifier {
         let scratch = Scratch::create(&self.scratch_dir)?;
         let (file, member) = (scratch.join("backup.db"), scratch.join("member"));
         repository.download_unchecked(manifest, &file, progress).await?;
-        if manifest.empty {
-            // Skip the restore of an empty backup, because a member refuses to restore it.
+        // Skip the restore of an empty backup, because a member refuses to restore it.
+        let Some(node) = self.node.as_ref().filter(|_| !manifest.empty) else {
             return check_file(manifest, &file).await.map(drop);
-        }
+        };
         // A restore verifies the file's checksum, and its result is compared with the manifest. The file is therefore
         // checked separately only after a failure, to find out whether the backup caused it.
-        let restored = self.restore_and_compare(manifest, &file, member).await;
+        let restored = Self::restore_and_compare(node, manifest, &file, member).await;
         if restored.is_err() {
             check_file(manifest, &file).await?;
         }
         restored
     }
 
-    async fn restore_and_compare(&self, manifest: &BackupManifest, file: &Path, member: PathBuf) -> Result<()> {
+    async fn restore_and_compare(node: &Path, manifest: &BackupManifest, file: &Path, member: PathBuf) -> Result<()> {
         let limit = STEP_TIMEOUT + Duration::from_secs(manifest.data.bytes >> 20);
-        let mut restore = Command::new(&self.node);
+        let mut restore = Command::new(node);
         restore.args(["--restore-only", "--log-level=error", "--restore-from"]).arg(file);
         run(&mut restore, &member, limit).await?;
         let expected = RestoredState::of_backup(&BackupFile::open(file, true)?, manifest);
@@ -129,8 +136,8 @@ impl Verifier {
         };
         let read = move || Survivor::read(&member).map(RestoredState::of_member);
         let reading = crate::system::blocking(move || read().map_err(|error| unreadable(format!("{error:#}"))));
-        let restored = tokio::time::timeout(limit, reading).await;
-        restored.map_err(|_| unreadable(format!("the read did not finish in {limit:?}")))??.ensure_equal(&expected)
+        let restored = clock::timeout(limit, reading).await;
+        restored.ok_or_else(|| unreadable(format!("the read did not finish in {limit:?}")))??.ensure_equal(&expected)
     }
 }
 
@@ -142,8 +149,7 @@ async fn run(command: &mut Command, data_dir: &Path, limit: Duration) -> Result<
     command.arg("--data-dir").arg(data_dir).arg("--confirm-participants");
     // Clear the environment, because variables such as ETCD_NAME would configure the scratch member.
     let output = command.env_clear().stdin(Stdio::null()).kill_on_drop(true).output();
-    let output =
-        tokio::time::timeout(limit, output).await.map_err(|_| failed(format!("did not finish in {limit:?}")))?;
+    let output = clock::timeout(limit, output).await.ok_or_else(|| failed(format!("did not finish in {limit:?}")))?;
     let output = output.map_err(|error| failed(format!("cannot be started: {error}")))?;
     match String::from_utf8_lossy(&output.stderr).trim() {
         _ if output.status.success() => Ok(()),

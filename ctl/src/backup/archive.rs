@@ -7,7 +7,7 @@ use anyhow::Result;
 use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
-use quorate_archiver::{ArchiveOptions, Archiver};
+use quorate_archiver::{ArchiveOptions, Archiver, ClusterLogClient};
 use quorate_process::note;
 use quorate_repository::FailureReason::{Interrupted, InvalidConfiguration};
 use tokio::signal::unix::{SignalKind, signal};
@@ -40,7 +40,8 @@ impl ArchiveLogArgs {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         let config = connection.config().map_err(|error| InvalidConfiguration.error(format!("{error:#}")))?;
         config.urls().map_err(|error| InvalidConfiguration.error(error.to_string()))?;
-        let archiver = Arc::new(Archiver::new(self.job.repository.open()?, config, self.options, note));
+        let cluster = Box::new(ClusterLogClient::new(config));
+        let archiver = Arc::new(Archiver::new(self.job.repository.open()?, cluster, self.options, note));
         if let Some(address) = self.listen_status {
             let routes = Router::new()
                 .route("/status", get(async |archiver: State<Arc<Archiver>>| Json(archiver.status())))

@@ -7,9 +7,9 @@ use quorate_archive::{
     ArchiveListing, ArchiveName, BaseLoader, BasePart, ChangePage, ChangeQuery, ChangeReplay, RestoreTarget,
 };
 use tokio::sync::mpsc::Sender;
-use tokio::time::{Instant, sleep};
 
 use super::folder::ArchiveFolder;
+use crate::clock::{Instant, sleep};
 use crate::error::FailureReason::{Failed, Interrupted, InvalidConfiguration, LogGap};
 use crate::error::{RepositoryError, Result};
 use crate::history::HistoryId;

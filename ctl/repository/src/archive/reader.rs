@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_archive::{ArchiveName, ArchiveObjectKind, BasePart, LogSegment, RestoreTarget};
 use quorate_proto::quorate::v1::LogMark;
 
 use super::folder::ArchiveFolder;
+use crate::clock::Instant;
 use crate::error::FailureReason::{InvalidConfiguration, LogGap};
 use crate::error::Result;
 use crate::history::HistoryId;

@@ -103,7 +103,7 @@ impl Repository {
 
     async fn registers_of(&self, backup: &BackupManifest, scratch_file: &Path) -> Result<ReadRegistersResponse> {
         let downloaded = self.download(backup, scratch_file, |_, _| ()).await;
-        tokio::fs::remove_file(scratch_file).await?;
+        std::fs::remove_file(scratch_file)?;
         let registers = downloaded?.extension().registers.clone();
         Ok(ReadRegistersResponse {
             registers: registers.into_iter().map(|(key, value)| ArchivedRegister { key, value }).collect(),

@@ -11,12 +11,12 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
 
 use jiff::{SignedDuration, Timestamp};
 use quorate_archive::{ArchiveListing, ArchiveName, ArchiveObjectKind, timestamp};
 
 use super::folder::{ArchiveFolder, DETAILED_NAMES};
+use crate::clock::Instant;
 use crate::error::FailureReason::{Corrupt, WrongKey};
 use crate::error::Result;
 use crate::history::{HistoryId, HistoryWindow};

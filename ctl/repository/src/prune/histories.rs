@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use quorate_archive::{ArchiveName, ArchiveObjectKind, timestamp};
 
 use super::PruneOutcome;
+use crate::clock;
 use crate::error::FailureReason::{Corrupt, LastVerifiedBackup, StorageUnreachable};
 use crate::error::{RepositoryError, Result};
 use crate::history::HistoryId;
@@ -81,7 +82,7 @@ impl Repository {
     ) -> Result<()> {
         // Use the earlier of the local time and the storage service's time, so that a clock that runs ahead cannot
         // expire a history early.
-        let now = inventory.modified.min(Timestamp::now());
+        let now = inventory.modified.min(clock::now());
         let is_replaced =
             |old: &HistoryId| supersedes(inventory, current, *old) && unreadable_backup(inventory, *old).is_none();
         for old in self.histories().await?.into_iter().filter(is_replaced) {
