@@ -11,8 +11,9 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::list::PaginatedListStore;
 use object_store::local::LocalFileSystem;
-use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
+use object_store::{ClientOptions, ObjectStore, RetryConfig};
 use url::Url;
 
 use crate::connector::StorageConnector;
@@ -21,7 +22,7 @@ use crate::error::FailureReason::{BucketNotFound, InvalidConfiguration};
 use crate::error::{Result, describe};
 use crate::options::{RepositoryOptions, StorageLocation, given, invalid, is_plain_name, trim};
 use crate::service::{RequestSigner, StorageService};
-use crate::store::{Repository, StorageExtras};
+use crate::store::{CheckedResponses, Repository, StorageExtras};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -42,7 +43,7 @@ impl RepositoryOptions {
             let parsed = quorate_units::duration::parse(text).ok().filter(|timeout| !timeout.is_zero());
             parsed.ok_or_else(|| invalid("storage-timeout", text, "use a positive duration such as 60s"))
         })?;
-        let (store, extras) = build(self, &location, timeout)?;
+        let (store, extras) = build(self, &location)?;
         let directory = if let StorageLocation::Directory(path) = location { Some(path) } else { None };
         let (_, root) = RepositoryOptions { prefix: None, ..self.clone() }.location()?;
         Ok(Repository::new(store, directory, root, keys, timeout).with_extras(extras).with_prefix(prefix))
@@ -59,23 +60,22 @@ impl HttpConnector for GivenClient {
 }
 
 impl Repository {
-    /// Opens the S3 bucket `bucket` of a service in this process, for tests. `service` receives every request, unsigned.
+    /// Opens the S3 bucket `bucket` of a service in this process, for tests. `service` receives every request.
     pub fn in_process(service: HttpClient, key_file: Option<&[u8]>) -> Result<Repository> {
         let builder = AmazonS3Builder::new().with_endpoint("http://127.0.0.1").with_bucket_name("bucket");
         let builder = builder.with_access_key_id("test").with_secret_access_key("test").with_skip_signature(true);
-        let builder = builder.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
-        let store =
-            configured(builder.with_disable_bulk_delete(true).with_http_connector(GivenClient(service)).build())?;
+        let client = HttpClient::new(CheckedResponses(service));
+        let builder = builder.with_retry(no_retries()).with_disable_bulk_delete(true);
+        let store = configured(builder.with_http_connector(GivenClient(client.clone())).build())?;
+        let signer = RequestSigner::S3 { credentials: store.credentials().clone(), region: "us-east-1".to_owned() };
+        let service = StorageService { client, bucket: configured(Url::parse("http://127.0.0.1/bucket"))?, signer };
+        let (store, extras) = clients(store, StorageExtras { service: Some(service), ..StorageExtras::default() });
         let keys = key_file.map(Keyring::parse).transpose()?.unwrap_or_default();
-        Ok(Repository::new(Arc::new(store), None, String::new(), keys, DEFAULT_TIMEOUT))
+        Ok(Repository::new(store, None, String::new(), keys, DEFAULT_TIMEOUT).with_extras(extras))
     }
 }
 
-fn build(options: &RepositoryOptions, location: &StorageLocation<'_>, timeout: Duration) -> Result<StorageClients> {
-    // Stop retrying before the timeout, so that the error reports the actual cause instead of a timeout.
-    let max_backoff = (timeout / 8).clamp(Duration::from_millis(200), Duration::from_secs(5));
-    let backoff = BackoffConfig { max_backoff, ..BackoffConfig::default() };
-    let retry = RetryConfig { backoff, max_retries: 20, retry_timeout: timeout / 2 };
+fn build(options: &RepositoryOptions, location: &StorageLocation<'_>) -> Result<StorageClients> {
     match location {
         StorageLocation::Directory(path) if path.is_dir() => {
             let store = configured(LocalFileSystem::new_with_prefix(path))?.with_fsync(true);
@@ -84,10 +84,20 @@ fn build(options: &RepositoryOptions, location: &StorageLocation<'_>, timeout: D
         StorageLocation::Directory(path) => {
             Err(BucketNotFound.error(format!("--repository {path:?} is not a directory: create or mount it")))
         }
-        StorageLocation::S3(bucket) => s3(options, bucket, retry),
-        StorageLocation::Google(bucket) => google(options, bucket, retry),
-        StorageLocation::Azure(container) => azure(options, container, retry),
+        StorageLocation::S3(bucket) => s3(options, bucket),
+        StorageLocation::Google(bucket) => google(options, bucket),
+        StorageLocation::Azure(container) => azure(options, container),
     }
+}
+
+/// The repository retries requests itself, within its own time limit.
+fn no_retries() -> RetryConfig {
+    RetryConfig { max_retries: 0, ..RetryConfig::default() }
+}
+
+fn clients(store: impl ObjectStore + PaginatedListStore, extras: StorageExtras) -> StorageClients {
+    let store = Arc::new(store);
+    (store.clone(), StorageExtras { paged: Some(store), ..extras })
 }
 
 fn configured<T, E: std::error::Error + 'static>(built: Result<T, E>) -> Result<T> {
@@ -113,7 +123,7 @@ fn extras(
     Ok(StorageExtras { service: is_usual.then_some(StorageService { client, bucket, signer }), ..Default::default() })
 }
 
-fn s3(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Result<StorageClients> {
+fn s3(options: &RepositoryOptions, bucket: &str) -> Result<StorageClients> {
     use AmazonS3ConfigKey::{
         AccessKeyId, Endpoint, Region, S3Endpoint, S3Express, SecretAccessKey, SkipSignature, Token,
     };
@@ -154,7 +164,7 @@ fn s3(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Result<S
     let connector = StorageConnector::new(options, endpoint.as_deref())?;
     // Bulk deletion is disabled because it needs checksum headers, which S3-compatible services handle inconsistently.
     let builder = builder.with_bucket_name(bucket).with_region(&region).with_disable_bulk_delete(true);
-    let builder = builder.with_virtual_hosted_style_request(is_virtual).with_retry(retry);
+    let builder = builder.with_virtual_hosted_style_request(is_virtual).with_retry(no_retries());
     let builder = builder.with_client_options(connector.options.clone()).with_http_connector(connector.clone());
     let store = configured(builder.clone().build())?;
     let credentials = store.credentials().clone();
@@ -167,14 +177,14 @@ fn s3(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Result<S
         extras.checksummed = Some(Arc::new(configured(checksummed)?));
         extras.needs_checksums = is_amazon(&parsed).into();
     }
-    Ok((Arc::new(store), extras))
+    Ok(clients(store, extras))
 }
 
 fn is_amazon(endpoint: &Url) -> bool {
     endpoint.domain().is_some_and(|host| host.trim_end_matches(".cn").ends_with(".amazonaws.com"))
 }
 
-fn google(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Result<StorageClients> {
+fn google(options: &RepositoryOptions, bucket: &str) -> Result<StorageClients> {
     use GoogleConfigKey::{ApplicationCredentials, BaseUrl, ServiceAccount, ServiceAccountKey, SkipSignature};
     let mut builder =
         variables("GOOGLE_").fold(GoogleCloudStorageBuilder::new(), |all, (key, value)| all.with_config(key, value));
@@ -196,11 +206,12 @@ fn google(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Resu
     let account: serde_json::Value = serde_json::from_str(&account).unwrap_or_default();
     let endpoint = endpoint.or(account["gcs_base_url"].as_str().map(str::to_owned));
     let unusual_modes = [builder.get_config_value(&SkipSignature)];
-    let builder = builder.with_bucket_name(bucket).with_retry(retry).with_client_options(connector.options.clone());
+    let builder =
+        builder.with_bucket_name(bucket).with_retry(no_retries()).with_client_options(connector.options.clone());
     let store = configured(builder.with_http_connector(connector.clone()).build())?;
     let url = format!("{}/{bucket}", endpoint.as_deref().unwrap_or("https://storage.googleapis.com"));
     let extras = extras(&connector, &url, RequestSigner::Google(store.credentials().clone()), &unusual_modes)?;
-    Ok((Arc::new(store), extras))
+    Ok(clients(store, extras))
 }
 
 /// Rejects a credentials file whose type `object_store` does not support. A missing or malformed file passes this
@@ -216,7 +227,7 @@ fn check_google_credentials_file(path: &str) -> Result<()> {
     }
 }
 
-fn azure(options: &RepositoryOptions, container: &str, retry: RetryConfig) -> Result<StorageClients> {
+fn azure(options: &RepositoryOptions, container: &str) -> Result<StorageClients> {
     use AzureConfigKey::{
         AccessKey, AccountName, ClientSecret, Endpoint, SasKey, SkipSignature, UseEmulator, UseFabricEndpoint,
     };
@@ -237,12 +248,12 @@ fn azure(options: &RepositoryOptions, container: &str, retry: RetryConfig) -> Re
     }
     let connector = StorageConnector::new(options, endpoint.as_deref())?;
     let unusual_modes = [SkipSignature, UseEmulator, UseFabricEndpoint].map(|key| builder.get_config_value(&key));
-    let builder = builder.with_container_name(container).with_retry(retry);
+    let builder = builder.with_container_name(container).with_retry(no_retries());
     let builder = builder.with_client_options(connector.options.clone()).with_http_connector(connector.clone());
     let store = configured(builder.build())?;
     let host = endpoint.unwrap_or_else(|| format!("https://{account}.blob.core.windows.net"));
     let signer = RequestSigner::Azure { credentials: store.credentials().clone(), account };
-    Ok((Arc::new(store), extras(&connector, &format!("{host}/{container}"), signer, &unusual_modes)?))
+    Ok(clients(store, extras(&connector, &format!("{host}/{container}"), signer, &unusual_modes)?))
 }
 
 /// Returns the provider's environment variables with trimmed values. Empty values count as unset.

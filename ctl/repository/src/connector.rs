@@ -10,6 +10,7 @@ use quorate_trust::{ServerCheck, ServerVerifier, TrustStore, parse_certificates}
 use crate::error::FailureReason::InvalidConfiguration;
 use crate::error::Result;
 use crate::options::{RepositoryOptions, given, invalid};
+use crate::store::CheckedResponses;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -61,7 +62,7 @@ impl HttpConnector for StorageConnector {
             .http1_only()
             .build();
         client
-            .map(HttpClient::new)
+            .map(|client| HttpClient::new(CheckedResponses(HttpClient::new(client))))
             .map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })
     }
 }

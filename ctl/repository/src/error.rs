@@ -9,6 +9,28 @@ use serde::Serialize;
 
 pub type Result<T, E = RepositoryError> = std::result::Result<T, E>;
 
+const OUTAGE: &str = "the storage is unreachable or failing; check the endpoint and the network";
+const INVALID_LISTING: &str = "the storage did not return a complete listing; check --storage-endpoint and any proxy, \
+                               and that an S3 service supports ListObjectsV2";
+/// An invalid listing usually means a wrong endpoint, so it is reported without waiting for the time limit.
+const INVALID_LISTING_ATTEMPTS: u32 = 4;
+const CERTIFICATE_ERROR: &str = "peer certificate";
+const MISSING_OBJECT_CODES: [&str; 2] = ["<Code>NoSuchKey<", "<Code>BlobNotFound<"];
+/// Responses that ask for a retry, although their status is that of a permanent refusal.
+const TRANSIENT_RESPONSES: [&str; 10] = [
+    "<Code>OperationAborted<",
+    "<Code>ConditionalRequestConflict<",
+    "<Code>RequestTimeout",
+    "<Code>SlowDown",
+    "<Code>Throttling",
+    "<Code>IDPCommunicationError<",
+    // The upload was cut or changed on its way to the storage.
+    "<Code>IncompleteBody<",
+    "<Code>BadDigest<",
+    "<Code>XAmzContentSHA256Mismatch<",
+    "request body was too small",
+];
+
 /// Why a repository operation failed. The variant names are part of the commands' JSON output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub enum FailureReason {
@@ -68,8 +90,32 @@ impl RepositoryError {
         matches!(self.reason, Corrupt | WrongKey | ColdStorage | AccessDenied)
     }
 
+    pub(crate) fn outage(cause: impl Display) -> RepositoryError {
+        FailureReason::StorageUnreachable.error(format!("{OUTAGE} ({cause})"))
+    }
+
+    pub(crate) fn invalid_listing(cause: impl Display) -> RepositoryError {
+        FailureReason::InvalidConfiguration.error(format!("{INVALID_LISTING} ({cause})"))
+    }
+
+    /// Whether a request is sent again that has failed `failures` times, most recently with this error.
+    pub(crate) fn is_retryable_after(&self, failures: u32) -> bool {
+        match self.reason {
+            FailureReason::StorageUnreachable => !self.message.contains(CERTIFICATE_ERROR),
+            _ => self.message.starts_with(INVALID_LISTING) && failures < INVALID_LISTING_ATTEMPTS,
+        }
+    }
+
+    /// The HTTP status, if the error is a response.
+    pub(crate) fn status(&self) -> Option<u16> {
+        response_in(&self.message)?.get(..3)?.parse().ok()
+    }
+
     /// Classifies an error from the storage service. Do not use it for errors from local scratch files.
     pub(crate) fn of_storage(error: &(dyn Error + 'static)) -> RepositoryError {
+        if let Some(classified) = causes(error).find_map(|cause| cause.downcast_ref::<RepositoryError>()) {
+            return classified.clone();
+        }
         let text = describe(error);
         let local = causes(error).find_map(|cause| reason_of_io(cause.downcast_ref::<io::Error>()?.kind()));
         let reason = local.unwrap_or_else(|| reason_of_response(&text));
@@ -81,10 +127,10 @@ impl RepositoryError {
             FailureReason::ColdStorage => "the object is in cold storage; restore it with the provider's tools",
             FailureReason::BucketNotFound => "the bucket does not exist; create it, or check its name and the endpoint",
             FailureReason::InvalidConfiguration => "the storage refused the request; check the region and the endpoint",
-            _ if text.contains("peer certificate") => {
+            _ if text.contains(CERTIFICATE_ERROR) => {
                 "the storage's certificate is not accepted; check --storage-cacert, and the certificate's host names and dates"
             }
-            _ => "the storage is unreachable or failing; check the endpoint and the network",
+            _ => OUTAGE,
         };
         reason.error(format!("{summary} ({text})"))
     }
@@ -93,6 +139,12 @@ impl RepositoryError {
 impl From<io::Error> for RepositoryError {
     fn from(error: io::Error) -> RepositoryError {
         FailureReason::Failed.error(format!("cannot use a local file: {error}; check --scratch-dir and its free space"))
+    }
+}
+
+impl From<object_store::Error> for RepositoryError {
+    fn from(error: object_store::Error) -> RepositoryError {
+        RepositoryError::of_storage(&error)
     }
 }
 
@@ -133,11 +185,28 @@ fn reason_of_io(kind: ErrorKind) -> Option<FailureReason> {
     }
 }
 
+/// Whether the storage itself has answered that an object does not exist. A gateway that has lost its route to the
+/// storage also answers with status 404, but without the storage's error code.
+pub(crate) fn is_absent(error: &object_store::Error) -> bool {
+    let object_store::Error::NotFound { source, .. } = error else { return false };
+    let text = source.to_string();
+    match text.split_once("status code: ") {
+        Some((_, response)) => MISSING_OBJECT_CODES.iter().any(|code| response.contains(code)),
+        // The answer comes from a file system, or from within a batch response of Azure.
+        None => !text.contains("container does not exist"),
+    }
+}
+
+/// The part of an error text that starts with the HTTP status.
+fn response_in(text: &str) -> Option<&str> {
+    // Azure uses the `(code: ` form for the result of one deletion within a batch.
+    text.split_once("status code: ").or_else(|| text.rsplit_once("(code: ")).map(|(_, response)| response)
+}
+
 /// Classifies a failed response from its error text. For most failures, `object_store` exposes the status and the body
 /// only as text.
 fn reason_of_response(text: &str) -> FailureReason {
-    // Azure uses the `(code: ` form for the result of one deletion within a batch.
-    let Some((_, response)) = text.split_once("status code: ").or_else(|| text.rsplit_once("(code: ")) else {
+    let Some(response) = response_in(text) else {
         let is_redirect = text.contains("redirect without LOCATION");
         return if is_redirect { FailureReason::InvalidConfiguration } else { FailureReason::StorageUnreachable };
     };
@@ -149,8 +218,13 @@ fn reason_of_response(text: &str) -> FailureReason {
             FailureReason::AccessDenied
         }
         Some(507) => FailureReason::StorageFull,
+        _ if mentions(&TRANSIENT_RESPONSES) => FailureReason::StorageUnreachable,
         Some(401 | 403 | 409 | 412) => FailureReason::AccessDenied,
-        Some(404) => FailureReason::BucketNotFound,
+        Some(404) if mentions(&["NoSuchBucket", "ContainerNotFound"]) || text.contains("container does not exist") => {
+            FailureReason::BucketNotFound
+        }
+        // A listing gets this answer if the endpoint takes the name of the bucket for the name of an object.
+        Some(404) if mentions(&MISSING_OBJECT_CODES) => FailureReason::BucketNotFound,
         Some(300..=400 | 405) => FailureReason::InvalidConfiguration,
         _ => FailureReason::StorageUnreachable,
     }

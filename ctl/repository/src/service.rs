@@ -1,6 +1,7 @@
 //! Requests to a storage service that `object_store` does not offer.
 
 use std::error::Error;
+use std::io;
 
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::azure::{AzureAuthorizer, AzureCredentialProvider};
@@ -10,6 +11,7 @@ use url::Url;
 
 use crate::error::FailureReason::{AccessDenied, StorageUnreachable};
 use crate::error::{RepositoryError, Result, describe};
+use crate::store::unescape;
 
 type AnyError = Box<dyn Error + Send + Sync>;
 
@@ -80,16 +82,17 @@ impl StorageService {
         url.query_pairs_mut().extend_pairs(query).append_pair("prefix", prefix).extend_pairs(cursor);
         let request = self.signed_get(&url).await.map_err(|error| RepositoryError::of_storage(&*error))?;
         let response = self.client.execute(request).await.map_err(|error| RepositoryError::of_storage(&error))?;
-        match response.status().as_u16() {
-            200 => {
-                let body = response.into_body().bytes().await.map_err(|error| RepositoryError::of_storage(&error))?;
-                Ok(VersionPage::parse(&String::from_utf8_lossy(&body)))
-            }
-            status @ (408 | 429 | 500 | 502..) => {
-                Err(StorageUnreachable.error(format!("the storage failed to list object versions (status {status})")))
-            }
-            _ => Ok(VersionPage::default()),
+        let status = response.status();
+        let body = response.into_body().bytes().await.map_err(|error| RepositoryError::of_storage(&error))?;
+        let body = String::from_utf8_lossy(&body);
+        if status == 200 {
+            return Ok(VersionPage::parse(&body));
         }
+        let answer = io::Error::other(format!("cannot list object versions: status code: {status}: {body}"));
+        let error = RepositoryError::of_storage(&answer);
+        let is_unsupported = status == 501 || error.reason != StorageUnreachable;
+        // A service that has returned the first page does support and permit the listing.
+        if is_unsupported && cursor.is_empty() { Ok(VersionPage::default()) } else { Err(error) }
     }
 }
 
@@ -119,19 +122,6 @@ impl VersionPage {
 fn elements<'a>(xml: &'a str, tag: &str) -> Vec<&'a str> {
     let (start, end) = (format!("<{tag}>"), format!("</{tag}>"));
     xml.split(start.as_str()).skip(1).filter_map(|rest| Some(rest.split_once(end.as_str())?.0)).collect()
-}
-
-fn unescape(text: &str) -> String {
-    let entities = [
-        ("&lt;", "<"),
-        ("&gt;", ">"),
-        ("&quot;", "\""),
-        ("&#34;", "\""),
-        ("&apos;", "'"),
-        ("&#39;", "'"),
-        ("&amp;", "&"),
-    ];
-    entities.into_iter().fold(text.to_owned(), |text, (entity, character)| text.replace(entity, character))
 }
 
 #[cfg(test)]

@@ -3,8 +3,17 @@
 
 mod deletion;
 mod directory;
+#[cfg(test)]
+mod mock;
 mod pages;
+mod reads;
+mod responses;
+mod retry;
+#[cfg(test)]
+mod tests;
+mod xml;
 
+use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,17 +25,16 @@ use jiff::Timestamp;
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStore, ObjectStoreExt};
 
-use crate::clock;
 use crate::envelope::Keyring;
-use crate::error::FailureReason::{
-    AccessDenied, BucketNotFound, Corrupt, InvalidConfiguration, StorageUnreachable, UnsupportedFormat, WrongKey,
-};
-use crate::error::{RepositoryError, Result};
+use crate::error::FailureReason::{AccessDenied, InvalidConfiguration, WrongKey};
+use crate::error::{RepositoryError, Result, is_absent};
 use crate::history::HistoryId;
 use crate::service::StorageService;
 
 pub use deletion::RefusedDeletions;
 pub use pages::LISTING_PAGE;
+pub(crate) use responses::CheckedResponses;
+pub(crate) use xml::unescape;
 
 /// The maximum number of concurrent requests for small objects.
 pub(crate) const CONCURRENCY: usize = 8;
@@ -45,17 +53,21 @@ pub struct Repository {
     prefix: String,
     keys: Arc<Keyring>,
     timeout: Duration,
+    /// Whether failed requests are retried. Operations on a directory are not.
+    retries: bool,
 }
 
 /// The clients that only some kinds of storage have, and what this process has learned about the storage.
 #[derive(Default, Debug)]
 pub(crate) struct StorageExtras {
+    pub paged: Option<Arc<dyn pages::PagedStore>>,
     pub service: Option<StorageService>,
     /// An S3 client that sends a checksum with each upload. Object Lock requires that, but some services reject it.
     pub checksummed: Option<Arc<dyn ObjectStore>>,
     pub needs_checksums: AtomicBool,
     /// Whether a read has failed before decryption was attempted, so that the object's encryption key is unknown.
     pub has_failed_reads: AtomicBool,
+    pub failed_reads: reads::FailedReads,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -83,11 +95,12 @@ impl Repository {
             prefix,
             keys: Arc::new(keys),
             timeout,
+            retries: false,
         }
     }
 
     pub(crate) fn with_extras(self, extras: StorageExtras) -> Repository {
-        Repository { extras: Arc::new(extras), ..self }
+        Repository { retries: self.directory.is_none(), extras: Arc::new(extras), ..self }
     }
 
     pub(crate) fn with_prefix(self, prefix: String) -> Repository {
@@ -144,15 +157,18 @@ impl Repository {
         let Err(error) = self.put_sealed(&self.locate(path)?, object.into()).await else { return Ok(()) };
         // Treat a denied upload as successful if the object already has this payload. A write-once bucket refuses the
         // retry of an upload that succeeded but whose response was late or lost.
-        let is_stored = error.reason == AccessDenied && self.find(path).await == Ok(Some(payload));
+        let is_stored = error.reason == AccessDenied && self.find_unconfirmed(path).await == Ok(Some(payload));
         if is_stored { Ok(()) } else { Err(error) }
     }
 
     async fn put_sealed(&self, location: &ObjectPath, object: Bytes) -> Result<()> {
         let StorageExtras { checksummed, needs_checksums, .. } = &*self.extras;
         let put = |store: &Arc<dyn ObjectStore>| {
-            let (store, payload) = (store.clone(), object.clone().into());
-            async move { self.request(store.put(location, payload)).await.map(drop) }
+            let (store, object) = (store.clone(), object.clone());
+            async move {
+                let upload = || async { Ok(store.put(location, object.clone().into()).await?) };
+                self.request(object.len() as u64, upload).await.map(drop)
+            }
         };
         let Some(checksummed) = checksummed else { return put(&self.store).await };
         if needs_checksums.load(Ordering::Relaxed) {
@@ -167,60 +183,23 @@ impl Repository {
         }
     }
 
-    /// Reads an object that must exist.
-    pub async fn get(&self, path: &str) -> Result<Bytes> {
-        self.find(path).await?.ok_or_else(|| Corrupt.error(format!("{path} is missing; use another backup")))
-    }
-
-    pub async fn find(&self, path: &str) -> Result<Option<Bytes>> {
-        let location = self.locate(path)?;
-        let read = async {
-            match self.store.get(&location).await {
-                Err(error) if is_absent(&error) => Ok(None),
-                // Do not download an oversized object. Return empty data instead, which then fails the checksum test.
-                Ok(found) if found.meta.size > OBJECT_BYTES_MAX => Ok(Some(Bytes::new())),
-                found => found?.bytes().await.map(Some),
-            }
-        };
-        let failed = |_: &RepositoryError| self.extras.has_failed_reads.store(true, Ordering::Relaxed);
-        let object = self.request(read).await.inspect_err(failed)?;
-        object.map(|object| self.keys.open(path, &object).map_err(|error| error.about(path))).transpose()
-    }
-
-    /// Whether the object exists. This also works for an object in cold storage.
-    pub(crate) async fn contains(&self, path: &str) -> Result<bool> {
-        let location = self.locate(path)?;
-        let head = async {
-            match self.store.head(&location).await {
-                Err(error) if is_absent(&error) => Ok(false),
-                found => found.map(|_| true),
-            }
-        };
-        self.request(head).await
-    }
-
-    /// Reads one byte of an object to check that the storage serves it. A missing or empty object is not an error.
-    pub(crate) async fn probe(&self, path: &str) -> Result<()> {
-        let location = self.locate(path)?;
-        let read = self.request(self.store.get_range(&location, 0..1)).await;
-        read.map(drop).or_else(|error| if error.is_unreadable_object() { Err(error) } else { Ok(()) })
-    }
-
-    /// Classifies a failed read. Returns `Ok(error)` if only that object is affected, and an error if the whole storage
-    /// service is failing.
-    pub(crate) async fn isolate(&self, error: RepositoryError) -> Result<RepositoryError> {
-        if !error.is_unreadable_object() && error.reason != UnsupportedFormat {
-            self.histories().await?;
-        }
-        Ok(error)
-    }
-
     /// All objects below a folder, sorted by path.
     pub async fn list(&self, folder: &str) -> Result<Vec<StoredObject>> {
         let (mut pages, mut objects) = (self.pages_of_size(folder, None, usize::MAX)?, Vec::new());
         while let Some(page) = pages.next_page().await? {
             objects.extend(page);
         }
+        // A folder marker has the same path as an object of the folder's name. Keep the object, which is larger.
+        objects.sort_unstable_by(|a, b| a.path.cmp(&b.path).then(b.size.cmp(&a.size)));
+        objects.dedup_by(|a, b| a.path == b.path);
+        Ok(objects)
+    }
+
+    /// The union of two listings, sorted by path. An object that is in both has the metadata of the later listing.
+    pub async fn list_confirmed(&self, folder: &str) -> Result<Vec<StoredObject>> {
+        let (mut earlier, mut objects) = (self.list(folder).await?, self.list(folder).await?);
+        earlier.retain(|old| objects.binary_search_by(|new| new.path.cmp(&old.path)).is_err());
+        objects.extend(earlier);
         objects.sort_unstable_by(|a, b| a.path.cmp(&b.path));
         Ok(objects)
     }
@@ -230,12 +209,18 @@ impl Repository {
     pub(crate) async fn find_version(&self, folder: &str, matches: fn(&str) -> bool) -> Result<Option<String>> {
         let Some(service) = &self.extras.service else { return Ok(None) };
         let (prefix, mut cursor) = (format!("{}/", self.locate(folder)?), Vec::new());
+        let mut seen = HashSet::new();
         loop {
-            let page = self.limited(service.versions(prefix.trim_start_matches('/'), &cursor)).await?;
+            let read = || async {
+                let page = service.versions(prefix.trim_start_matches('/'), &cursor).await?;
+                if seen.contains(&page.next) { Err(pages::endless_listing()) } else { Ok(page) }
+            };
+            let page = self.request(0, read).await?;
             let found = page.keys.iter().filter_map(|key| key.strip_prefix(&self.prefix)).find(|path| matches(path));
-            if found.is_some() || page.next.is_empty() || page.next == cursor {
+            if found.is_some() || page.next.is_empty() {
                 return Ok(found.map(str::to_owned));
             }
+            seen.insert(page.next.clone());
             cursor = page.next;
         }
     }
@@ -245,10 +230,12 @@ impl Repository {
         self.find_version(folder, |_| true).await.is_ok_and(|found| found.is_some())
     }
 
-    /// Returns the backup histories that have a folder in the repository, in ascending order.
+    /// Returns the backup histories that have a folder in either of two listings, in ascending order.
     pub async fn histories(&self) -> Result<Vec<HistoryId>> {
-        let mut histories: Vec<_> = self.entries().await?.iter().filter_map(|name| name.parse().ok()).collect();
+        let names = [self.entries().await?, self.entries().await?];
+        let mut histories: Vec<_> = names.iter().flatten().filter_map(|name| name.parse().ok()).collect();
         histories.sort_unstable();
+        histories.dedup();
         Ok(histories)
     }
 
@@ -259,8 +246,7 @@ impl Repository {
             let children = self.on_disk(root, move |root| directory::children(root, &prefix)).await?;
             children.into_iter().map(|(path, _)| path).collect()
         } else {
-            let listing = self.request(self.store.list_with_delimiter(Some(&self.locate("")?))).await?;
-            listing.common_prefixes.into_iter().map(String::from).collect()
+            self.common_prefixes().await?
         };
         Ok(folders.iter().filter_map(|path| path.rsplit('/').next()).map(str::to_owned).collect())
     }
@@ -280,39 +266,16 @@ impl Repository {
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
         let owned = root.to_owned();
-        let done = self.request(async { tokio::task::spawn_blocking(move || work(&owned)).await? }).await;
+        let work = async { tokio::task::spawn_blocking(move || work(&owned)).await? };
+        let done = self.limited(async { work.await.map_err(|error| RepositoryError::of_storage(&error)) }).await;
         done.map_err(|error| error.about(root.display()))
-    }
-
-    async fn request<T, E: std::error::Error + 'static>(
-        &self,
-        request: impl Future<Output = Result<T, E>>,
-    ) -> Result<T> {
-        self.limited(async {
-            let result = request.await.map_err(|error| RepositoryError::of_storage(&error));
-            // Check whether the real cause is a failure to obtain credentials. `object_store` reports an identity
-            // provider's response as if the storage had sent it.
-            if let (Err(error), Some(service)) = (&result, &self.extras.service)
-                && matches!(error.reason, AccessDenied | BucketNotFound | InvalidConfiguration)
-            {
-                service.check_credentials().await?;
-            }
-            result
-        })
-        .await
-    }
-
-    async fn limited<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
-        clock::timeout(self.timeout, request).await.unwrap_or_else(|| {
-            Err(StorageUnreachable.error(format!(
-                "the storage did not complete a request within {:?}; check the storage service, or raise --storage-timeout",
-                self.timeout
-            )))
-        })
     }
 }
 
-fn is_absent(error: &object_store::Error) -> bool {
-    matches!(error, object_store::Error::NotFound { .. })
-        && !["NoSuchBucket", "ContainerNotFound"].iter().any(|code| error.to_string().contains(code))
+/// Returns `None` if the storage itself has answered that the object does not exist.
+fn if_exists<T>(result: object_store::Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if is_absent(&error) => Ok(None),
+        result => Ok(Some(result?)),
+    }
 }

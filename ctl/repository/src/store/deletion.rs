@@ -7,7 +7,7 @@ use futures::{StreamExt, stream};
 use object_store::ObjectStoreExt;
 
 use super::directory;
-use super::{CONCURRENCY, Repository, is_absent};
+use super::{CONCURRENCY, Repository, if_exists};
 use crate::error::FailureReason::StorageUnreachable;
 use crate::error::{RepositoryError, Result};
 
@@ -34,9 +34,7 @@ impl Repository {
             let remove = move |root: &Path| directory::if_present(fs::remove_file(root.join(location.as_ref())));
             return self.on_disk(root, remove).await.map(drop);
         }
-        let delete =
-            async { self.store.delete(&location).await.or_else(|e| if is_absent(&e) { Ok(()) } else { Err(e) }) };
-        self.request(delete).await
+        self.request(0, || async { if_exists(self.store.delete(&location).await) }).await.map(drop)
     }
 
     /// Deletes the objects, and records each deletion that the storage refuses. Fails after an outage or too many

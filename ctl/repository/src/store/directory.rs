@@ -5,11 +5,13 @@
 //! `lost+found` directory at the root of a volume.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use super::StoredObject;
+use super::xml::is_foreign;
 
 /// The maximum number of passes over a directory. The limit is needed because a busy folder or a dangling link adds a
 /// name in every pass.
@@ -26,7 +28,7 @@ pub(crate) fn children(root: &Path, folder: &str) -> io::Result<Vec<(String, Met
         for entry in if_present(fs::read_dir(root.join(folder)))?.into_iter().flatten() {
             let entry = entry?;
             let path = format!("{folder}{}", entry.file_name().to_string_lossy());
-            if entry.file_name() != "lost+found" && !found.contains_key(&path) {
+            if !is_skipped(&entry.file_name()) && !found.contains_key(&path) {
                 is_stable = false;
                 found.extend(if_present(fs::metadata(entry.path()))?.map(|metadata| (path, metadata)));
             }
@@ -95,15 +97,22 @@ fn visit_files(root: &Path, folder: &str, visit: &mut dyn FnMut(String)) -> io::
     for entry in if_present(fs::read_dir(root.join(folder)))?.into_iter().flatten() {
         let entry = entry?;
         let (name, Some(kind)) = (entry.file_name(), if_present(entry.file_type())?) else { continue };
+        if is_skipped(&name) {
+            continue;
+        }
         let path = [folder, &name.to_string_lossy()].concat();
         let is_linked_folder = kind.is_symlink() && entry.path().is_dir();
         if !kind.is_dir() && !is_linked_folder {
             visit(path);
-        } else if name != "lost+found" {
+        } else {
             visit_files(root, &format!("{path}/"), visit)?;
         }
     }
     Ok(())
+}
+
+fn is_skipped(name: &OsStr) -> bool {
+    name.to_str().is_none_or(|name| name == "lost+found" || is_foreign(name))
 }
 
 /// Removes `path` and the directories below it, unless they contain files.
@@ -131,7 +140,7 @@ mod tests {
     fn a_paged_listing_returns_every_file_once_and_in_order() {
         let root = tempfile::tempdir().unwrap();
         let files = ["h/a/1", "h/a/2", "h/b", "h/c/d/3", "h/e", "h/f"];
-        for file in files.iter().rev().chain(&["other/4"]).map(|file| root.path().join(file)) {
+        for file in files.iter().rev().chain(&["other/4", "h/Icon\r", "h/\n/5"]).map(|file| root.path().join(file)) {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, "").unwrap();
         }

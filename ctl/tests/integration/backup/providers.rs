@@ -43,14 +43,19 @@ fn a_web_page_is_not_mistaken_for_an_empty_bucket() {
     let ((url, requests), cluster) = (serve("200 OK", "<html><body>Sign in</body></html>"), Testbed::start(1, &[]));
     let shell = BackupShell::new().with(S3).with([("QUORATE_STORAGE_ENDPOINT", url)]).cluster(&cluster);
     shell.fails("fetch out.db --if-exists", "InvalidConfiguration");
-    shell.fails("create", "VerificationFailed");
+    shell.fails("create", "InvalidConfiguration");
+    assert!(requests.try_iter().all(|request| request.starts_with("GET")));
+
+    // This server accepts every upload and stores nothing.
+    let (url, requests) = serve("200 OK", "<ListBucketResult/>");
+    shell.with([("QUORATE_STORAGE_ENDPOINT", url)]).fails("create", "VerificationFailed");
     let upload = requests.try_iter().find(|request| request.starts_with("PUT /bucket/")).unwrap();
     assert!(["checksum", "chunked", "trailer", "if-none-match"].iter().all(|word| !upload.contains(word)), "{upload}");
 
     // Reject uploads without a checksum, as Amazon S3 does for a bucket with Object Lock.
     let (url, requests) = serve_with(|head| {
         let is_refused = head.starts_with("PUT") && !head.contains("x-amz-checksum-sha256:");
-        if is_refused { ("400 Bad Request", "<Code>InvalidRequest</Code>") } else { ("200 OK", "<Result/>") }
+        if is_refused { ("400 Bad Request", "<Code>InvalidRequest</Code>") } else { ("200 OK", "<ListBucketResult/>") }
     });
     shell.with([("QUORATE_STORAGE_ENDPOINT", url)]).ok("create --no-verify");
     let uploads = requests.try_iter().filter(|request| request.starts_with("PUT"));
@@ -106,11 +111,12 @@ fn google_and_azure_storage_use_the_configured_endpoint_and_report_denied_access
 fn a_repository_is_not_empty_if_a_later_page_of_the_object_version_listing_has_a_backup() {
     let (url, _requests) = serve_with(|head| {
         let body = if head.contains("marker=next") {
-            "<R><Contents><Key>a/manifest</Key></Contents><Blob><Name>a/manifest</Name></Blob></R>"
+            "<ListBucketResult><Contents><Key>a/manifest</Key></Contents>\
+             <Blob><Name>a/manifest</Name></Blob></ListBucketResult>"
         } else if head.contains("versions") {
-            "<R><IsTruncated>true</IsTruncated><NextMarker>next</NextMarker></R>"
+            "<ListBucketResult><IsTruncated>true</IsTruncated><NextMarker>next</NextMarker></ListBucketResult>"
         } else {
-            "<R><Blobs/></R>"
+            "<ListBucketResult><Blobs/></ListBucketResult>"
         };
         ("200 OK", body)
     });
