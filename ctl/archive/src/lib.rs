@@ -5,6 +5,7 @@
 //! and segments that was archived without interruption. Objects of different timelines are never combined.
 
 mod ambiguity;
+mod assessment;
 mod base;
 mod changes;
 mod cut;
@@ -18,14 +19,15 @@ mod target;
 mod time_search;
 
 pub use ambiguity::{add_candidate, ambiguity};
+pub use assessment::{ArchiveAssessment, ArchiveEvidence};
 pub use base::{BaseLoader, BaseManifest, BasePart};
 pub use changes::{ChangePage, ChangeQuery, ChangeReplay};
 pub use cut::{CutSource, SettledCluster, consistent_cut};
 pub use error::ArchiveError;
 pub use format::{decode_object, encode_object};
-pub use listing::{ArchiveListing, ReplayPlan};
+pub use listing::{ArchiveExpiry, ArchiveListing, REGISTERS_PERIOD_US, ReplayPlan, TimelineSpan};
 pub use name::{ArchiveName, ArchiveObjectKind};
 pub use replay::{LogReplay, ReplayedState, UNCERTAINTY_MAX_US, UNCERTAINTY_WARNING_US, backup_of};
-pub use segment::LogSegment;
+pub use segment::{CLOCK_TOLERANCE_US, LogSegment};
 pub use target::{ArchiveWindow, RestoreTarget, timestamp};
 pub use time_search::{TimePass, TimeSearch};

@@ -14,10 +14,14 @@ pub enum ArchiveObjectKind {
     Segment {
         after: u64,
     },
+    /// Consecutive segments in a summarized listing, of which the first ends at `first_end`. No object has this name.
+    Run {
+        after: u64,
+        first_end: u64,
+    },
     /// A copy of the quorum registers. The index and revision in its name are 0.
     Registers,
-    /// Records a failed replay. The replay started from the base snapshot at index `base`, and its target was the
-    /// position in this name.
+    /// Records damage between the log index `base` and the position in this name. See [`ArchiveName::subject`].
     Failure {
         base: u64,
     },
@@ -51,6 +55,44 @@ impl ArchiveName {
     /// `end`, cannot be replayed.
     pub fn failure(base: u64, end: ArchiveName) -> ArchiveName {
         ArchiveName { kind: ArchiveObjectKind::Failure { base }, ..end }
+    }
+
+    /// Returns the name of the record which states that this object, or the base of this part, is damaged.
+    pub fn damage_record(self) -> ArchiveName {
+        ArchiveName::failure(self.owner().first_index().unwrap_or_default(), self)
+    }
+
+    /// If this is a record of damage, returns the object that has exactly its range.
+    pub fn subject(&self) -> Option<ArchiveName> {
+        let ArchiveObjectKind::Failure { base } = self.kind else { return None };
+        let kind = match self.index {
+            0 => ArchiveObjectKind::Registers,
+            index if index == base => ArchiveObjectKind::Base,
+            _ => ArchiveObjectKind::Segment { after: base },
+        };
+        Some(ArchiveName { kind, ..*self })
+    }
+
+    /// The index of the state from which a base or a segment starts. `None` for other objects.
+    pub fn first_index(&self) -> Option<u64> {
+        match self.kind {
+            ArchiveObjectKind::Base => Some(self.index),
+            ArchiveObjectKind::Segment { after } | ArchiveObjectKind::Run { after, .. } => Some(after),
+            ArchiveObjectKind::Part(_) | ArchiveObjectKind::Registers | ArchiveObjectKind::Failure { .. } => None,
+        }
+    }
+
+    /// Whether this is a base or a segment that starts at, contains or ends at the log index `index`.
+    pub fn touches(&self, index: u64) -> bool {
+        self.first_index().is_some_and(|first| (first..=self.index).contains(&index))
+    }
+
+    pub fn has_entries(&self) -> bool {
+        self.first_index().is_some_and(|first| first < self.index)
+    }
+
+    pub fn is_run(&self) -> bool {
+        matches!(self.kind, ArchiveObjectKind::Run { .. })
     }
 
     /// If this names a part of a base snapshot, returns the name of that base. Otherwise returns this name.
@@ -114,6 +156,7 @@ impl fmt::Display for ArchiveName {
             ArchiveObjectKind::Base => write!(f, "base"),
             ArchiveObjectKind::Part(number) => write!(f, "part-{number}"),
             ArchiveObjectKind::Segment { after } => write!(f, "after-{after}"),
+            ArchiveObjectKind::Run { after, .. } => write!(f, "after-{after} (several segments)"),
             ArchiveObjectKind::Registers => write!(f, "registers"),
             ArchiveObjectKind::Failure { base } => write!(f, "failed-{base}"),
         }

@@ -11,7 +11,7 @@ use crate::error::{ArchiveError, damaged};
 use crate::name::{ArchiveName, ArchiveObjectKind};
 
 /// Times that are out of order by at most this much are not evidence of a step.
-pub(crate) const CLOCK_TOLERANCE_US: u64 = 2_000_000;
+pub const CLOCK_TOLERANCE_US: u64 = 2_000_000;
 
 /// The time until which the log is known to be complete at `mark`, if it was `known_us` at an earlier index. It
 /// decreases only if the clock stepped back. Otherwise one time in the future would hide all later times.
@@ -38,6 +38,9 @@ pub struct LogSegment {
     /// The largest forward step of the archiver's clock. Backward steps show in the marks.
     #[prost(sint64, tag = "5")]
     pub step_us: i64,
+    /// While the archiver runs, it stores its next segment within this time. It is 0 before release 0.7.
+    #[prost(uint64, tag = "6")]
+    pub next_within_us: u64,
 }
 
 impl LogSegment {
@@ -102,13 +105,42 @@ impl LogSegment {
         Ok(())
     }
 
-    /// Removes the entries and log marks up to the last mark, and returns them as a complete segment.
-    pub fn seal(&mut self) -> LogSegment {
-        let end = self.end();
+    /// Removes the entries and log marks up to the last mark within `bytes_max`, and returns them as a complete segment.
+    /// A segment can end only at a mark, so the result always reaches the first one.
+    pub fn seal(&mut self, bytes_max: usize) -> LogSegment {
+        let (mut bytes, mut entries) = (0, self.entries.iter().peekable());
+        let fits = |mark: &&LogMark| {
+            while let Some(entry) = entries.next_if(|entry| entry.index <= mark.index) {
+                bytes += prost::encoding::message::encoded_len(2, entry);
+            }
+            bytes += prost::encoding::message::encoded_len(3, *mark);
+            bytes <= bytes_max
+        };
+        let count = self.marks.iter().take_while(fits).count().max(1).min(self.marks.len());
+        let (marks, end) = (self.marks.split_off(count), self.end());
         let entries = self.entries.split_off(self.entries.partition_point(|entry| entry.index <= end.index));
-        // A segment without entries is never read, so the next segment must report its clock errors.
-        let (skew_us, step_us) = if self.marks.is_empty() { (self.skew_us, self.step_us) } else { (0, 0) };
-        std::mem::replace(self, LogSegment { entries, skew_us, step_us, ..LogSegment::after(end) })
+        // The clock errors also apply to the marks that remain. A segment without entries is never read, so the next
+        // segment must report its errors too.
+        let (skew_us, step_us) = if count == 0 || !marks.is_empty() { (self.skew_us, self.step_us) } else { (0, 0) };
+        std::mem::replace(self, LogSegment { entries, marks, skew_us, step_us, ..LogSegment::after(end) })
+    }
+
+    /// All log marks, beginning with `start`.
+    pub fn all_marks(&self) -> impl Iterator<Item = &LogMark> {
+        [&self.start].into_iter().chain(&self.marks)
+    }
+
+    /// Whether the two segments cannot be parts of the same log.
+    pub fn contradicts(&self, other: &LogSegment) -> bool {
+        let mut marks: Vec<_> = self.all_marks().chain(other.all_marks()).collect();
+        marks.sort_by_key(|mark| mark.index);
+        let follows = |a: &&LogMark, b: &&LogMark| {
+            a.revision <= b.revision && (a.index < b.index || (a.term, a.state_hash) == (b.term, b.state_hash))
+        };
+        let after = self.start.index.max(other.start.index);
+        let [own, theirs] =
+            [self, other].map(|segment| segment.entries.iter().filter(move |entry| entry.index > after));
+        !marks.is_sorted_by(follows) || own.zip(theirs).any(|(a, b)| a != b)
     }
 
     /// Checks a segment that was stored under `name`.

@@ -94,6 +94,13 @@ impl TimeSearch {
         None
     }
 
+    /// Takes the place of [`TimeSearch::push`] for a run. The search continues with the `segments` of that run.
+    pub fn expand(&mut self, mut segments: Vec<ArchiveName>) {
+        segments.retain(|name| name.index > self.plan.base.index);
+        self.position -= 1;
+        self.plan.segments.splice(self.position..=self.position, segments);
+    }
+
     /// Takes the place of [`TimeSearch::push`] for a segment that cannot be read.
     pub fn skip(&mut self, name: ArchiveName) {
         (self.last, self.is_open, self.is_past) = (None, false, name.time_us >= self.time_us);

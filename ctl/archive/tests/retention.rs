@@ -2,7 +2,7 @@
 //!
 //! These tests are a separate test binary, because mutation testing builds and runs them for every mutant.
 
-use quorate_archive::{ArchiveError, ArchiveListing, ArchiveName, ArchiveObjectKind, ReplayPlan, RestoreTarget};
+use quorate_archive::{ArchiveError, ArchiveListing, ArchiveName, ArchiveObjectKind, RestoreTarget};
 
 const HOUR: u64 = 3_600_000_000;
 
@@ -21,7 +21,7 @@ fn registers(hour: u64) -> ArchiveName {
 }
 
 fn failure(base_index: u64, last: u64) -> ArchiveName {
-    ReplayPlan { base: base(base_index), segments: Vec::new(), end: segment(base_index, last) }.failure()
+    segment(base_index, last).damage_record()
 }
 
 fn on(timeline: u64, name: ArchiveName) -> ArchiveName {
@@ -36,12 +36,16 @@ fn listing(names: &[ArchiveName]) -> ArchiveListing {
     ArchiveListing { names: names.iter().copied().collect() }
 }
 
+fn expired(listing: &ArchiveListing, keep_us: u64) -> Vec<ArchiveName> {
+    listing.expiry(keep_us, &listing.intact()).expired
+}
+
 /// Asserts that retention keeps `kept` and removes `removed` in that order, and that a second pass removes nothing
 /// more.
 #[track_caller]
 fn assert_retention(hours: u64, kept: &[ArchiveName], removed: &[ArchiveName]) {
-    assert_eq!(listing(&[kept, removed].concat()).expired(hours * HOUR), removed);
-    assert_eq!(listing(kept).expired(hours * HOUR), []);
+    assert_eq!(expired(&listing(&[kept, removed].concat()), hours * HOUR), removed);
+    assert_eq!(expired(&listing(kept), hours * HOUR), []);
 }
 
 #[test]
@@ -67,19 +71,19 @@ fn idle_time_counts_toward_the_retention_period() {
 }
 
 #[test]
-fn a_restore_window_is_kept_until_its_end_is_older_than_the_retention_period() {
+fn a_restore_window_is_kept_until_a_later_base_snapshot_is_older_than_the_retention_period() {
     let old = [base(1), segment(1, 4)];
     for timeline in [0, 1, 2] {
         let new = [base(8), segment(8, 10)].map(|name| on(timeline, name));
-        assert_retention(6, &[old, new].concat(), &[]);
-        assert_retention(5, &new, &old);
+        assert_retention(3, &[old, new].concat(), &[]);
+        assert_retention(2, &new, &old);
     }
 }
 
 #[test]
 fn timelines_with_the_same_log_indexes_form_separate_restore_windows() {
     let late = |name: ArchiveName| on(2, at(name.time_us + 20 * HOUR, name));
-    assert_retention(5, &[late(base(2)), late(segment(2, 3))], &[base(1), segment(1, 9)]);
+    assert_retention(1, &[late(base(2)), late(segment(2, 3))], &[base(1), segment(1, 9)]);
     // A segment whose own timeline has no base snapshot does not extend the restore window of another timeline.
     let kept = [base(1), base(3), segment(1, 4), on(0, segment(1, 9)), on(2, segment(3, 9))];
     assert_retention(2, &kept, &[]);
@@ -105,12 +109,12 @@ fn retention_keeps_the_last_register_copy_made_before_the_oldest_base_snapshot()
     assert_retention(0, &[base(5), registers(4), registers(6)], &[registers(1), registers(3)]);
     assert_retention(0, &[base(5), registers(5)], &[registers(4)]);
     assert_retention(0, &[base(5), registers(6), registers(7)], &[]);
-    assert_retention(9, &[base(3), on(2, base(8)), registers(2), registers(7)], &[registers(1)]);
+    assert_retention(5, &[base(3), on(2, base(8)), registers(2), registers(7)], &[registers(1)]);
 }
 
 #[test]
 fn an_uploaded_object_that_belongs_to_no_base_snapshot_is_kept_for_six_hours() {
-    for upload in [base(30).part(0), on(2, base(1).part(0)), on(2, segment(1, 2))] {
+    for upload in [base(10).part(0), on(2, base(1).part(0)), on(2, segment(1, 2))] {
         assert_retention(0, &[base(20), at(14 * HOUR, upload)], &[at(14 * HOUR - 1, upload)]);
     }
     assert_retention(0, &[base(1), base(1).part(0), segment(1, 2), segment(2, 30)], &[]);
@@ -126,14 +130,16 @@ fn a_base_snapshot_that_failed_replay_does_not_cause_an_older_base_to_expire() {
     let whole = [base(1), segment(1, 3), base(3), segment(3, 5), base(5), base(5).part(0), segment(5, 9)];
     assert!(!listing(&whole).has_failed_since(0));
     for (failure, suspects, removed) in [
-        (failure(5, 9), &[base(5), segment(5, 9)][..], &[1][..]),
-        (failure(3, 5), &[base(3), base(5), segment(3, 5)], &[]),
-        (failure(1, 3), &[base(1), base(3), segment(1, 3)], &[1, 3]),
+        (failure(5, 9), &[segment(5, 9)][..], &[1, 3][..]),
+        (base(5).part(0).damage_record(), &[base(5)], &[1]),
+        // These records match no single object, so they stand for a range.
+        (failure(3, 9), &[base(3), base(5), segment(3, 5), segment(5, 9)], &[]),
+        (failure(1, 4), &[base(1), base(3), segment(1, 3)], &[1, 3]),
         (on(2, failure(1, 9)), &[], &[1, 3]),
     ] {
         let listing = listing(&[&whole[..], &[failure]].concat());
         assert_eq!(Vec::from_iter(listing.names.difference(&listing.intact().names).copied()), suspects, "{failure}");
-        let bases = listing.expired(0).into_iter().filter(|name| name.kind == ArchiveObjectKind::Base);
+        let bases = expired(&listing, 0).into_iter().filter(|name| name.kind == ArchiveObjectKind::Base);
         assert_eq!(Vec::from_iter(bases.map(|name| name.index)), removed, "{failure}");
     }
 }
@@ -156,7 +162,7 @@ fn the_followers_of_a_base_snapshot_end_at_the_next_base_of_its_timeline() {
 #[test]
 fn a_jump_of_the_clock_does_not_expire_the_objects_before_it() {
     let names = [base(1), segment(1, 3), base(3), segment(3, 5), base(5), at(90_000 * HOUR, segment(5, 6))];
-    let expired = |hours| listing(&names).expired(listing(&names).period_with_pauses(hours * HOUR, 2 * HOUR));
+    let expired = |hours| expired(&listing(&names), listing(&names).period_with_pauses(hours * HOUR, 2 * HOUR));
     assert_eq!([3, 2].map(expired), [vec![], vec![base(1)]]);
 }
 
@@ -177,4 +183,25 @@ fn a_window_that_ends_in_the_future_precedes_the_window_that_continues_its_log()
     assert_eq!(whole.last_revision(), Some(9));
     assert_retention(3, &[old, new].concat(), &[]);
     assert_retention(2, &new, &old);
+}
+
+#[test]
+fn a_listing_that_omits_any_names_expires_nothing_that_the_retention_period_needs() {
+    let log = [base(1), base(1).part(0), segment(1, 9), segment(9, 12), base(11), base(11).part(0), segment(12, 20)];
+    let whole = [&log[..], &[registers(0), registers(10), on(2, base(25)), on(2, segment(25, 30))]].concat();
+    for hours in [0, 7, 15, 20, 25, 40] {
+        let permitted = expired(&listing(&whole), hours * HOUR);
+        for mask in 0..1 << whole.len() {
+            let names: Vec<_> = (0..whole.len()).filter(|bit| mask >> bit & 1 == 1).map(|bit| whole[bit]).collect();
+            let wrong = expired(&listing(&names), hours * HOUR).into_iter().find(|name| !permitted.contains(name));
+            assert_eq!(wrong, None, "{hours} hours of {names:?}");
+        }
+    }
+}
+
+#[test]
+fn retention_names_the_objects_that_must_be_read_before_it_deletes() {
+    let listing = listing(&[registers(1), base(2), segment(2, 4), registers(4), base(5), segment(4, 9), base(9)]);
+    let replacements = |hours| Vec::from_iter(listing.expiry(hours * HOUR, &listing).replacements);
+    assert_eq!([3, 6].map(replacements), [vec![registers(4), base(5)], vec![]]);
 }

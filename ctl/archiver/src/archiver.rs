@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use quorate_process::locked;
 use quorate_repository::clock::Instant;
-use quorate_repository::{Repository, Result};
+use quorate_repository::{Repository, RepositoryError, Result};
 
 use crate::options::ArchiveOptions;
 use crate::source::ArchivedCluster;
 use crate::status::{ArchiverActivity, ArchiverState, ArchiverStatus, BackupScan};
 
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub struct Archiver {
@@ -47,18 +48,23 @@ impl Archiver {
         locked(&self.state)
     }
 
-    /// Records the result of an archiver activity, and logs it if the failure reason has changed.
+    /// Records the result of an archiver activity. A failure is logged at once if its reason is new, and otherwise
+    /// periodically, because the cause in its message can change.
     pub(crate) fn report<T>(&self, activity: ArchiverActivity, result: Result<T>) -> Option<T> {
-        let previous = match &result {
-            Ok(_) => self.state().failures.remove(&activity),
-            Err(error) => self.state().failures.insert(activity, error.clone()),
-        };
-        match (&result, previous.map(|error| error.reason)) {
+        let mut state = self.state();
+        match (&result, state.failures.remove(&activity)) {
             (Ok(_), Some(_)) => (self.log)(&format!("{activity:?}: recovered")),
-            (Err(error), reason) if reason != Some(error.reason) => {
-                (self.log)(&format!("{activity:?}: {error}; retrying"))
+            (Ok(_), None) => {}
+            (Err(error), previous) => {
+                let is_logged = |(known, at): &(RepositoryError, Instant)| {
+                    known.reason == error.reason && at.elapsed() < LOG_INTERVAL
+                };
+                let logged_at = previous.filter(is_logged).map(|(_, at)| at);
+                if logged_at.is_none() {
+                    (self.log)(&format!("{activity:?}: {error}; retrying"));
+                }
+                state.failures.insert(activity, (error.clone(), logged_at.unwrap_or_else(Instant::now)));
             }
-            _ => {}
         }
         result.ok()
     }

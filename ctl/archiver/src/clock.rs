@@ -5,6 +5,7 @@
 //! times in the future are replaced.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use quorate_proto::quorate::v1::{LogMark, ReadLogResponse};
 use quorate_repository::FailureReason::InvalidConfiguration;
@@ -25,6 +26,10 @@ pub(crate) struct ClockGuard {
 /// The current time in Unix microseconds.
 pub fn unix_us() -> u64 {
     clock::now().as_microsecond().try_into().unwrap_or_default()
+}
+
+pub(crate) fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Returns the time of a response by the archiver's clock. The request was sent at `asked_us`.

@@ -12,7 +12,7 @@ use quorate_archive::{BaseLoader, CutSource, LogSegment, backup_of, consistent_c
 use quorate_backup::Contents;
 use quorate_client::ClientConfig;
 use quorate_proto::quorate::v1::ReadLogResponse;
-use quorate_repository::FailureReason::InvalidConfiguration;
+use quorate_repository::FailureReason::{InvalidConfiguration, LogDiverged, LogGap};
 use quorate_repository::{HistoryId, RepositoryError, Result, write_backup};
 use quorate_state::Machine;
 
@@ -53,6 +53,7 @@ impl CutReader<'_> {
         let receive =
             |message: ReadLogResponse, _| Ok(ControlFlow::Continue(log.extend(message.entries, &message.marks)?));
         let read = self.source.read_log(self.history, after, READ_TIMEOUT, receive).await;
+        let read = read.map_err(|error| if error.reason == LogDiverged { LogGap.error(error.message) } else { error });
         read.map(|_| log.end().index).map_err(self.cluster.add_cluster_name())
     }
 

@@ -2,11 +2,13 @@
 //! clusters.
 
 mod archiver;
+mod checks;
 mod clock;
 mod cut;
 mod log_client;
 mod maintenance;
 mod options;
+mod retention;
 mod run;
 mod shipping;
 mod source;

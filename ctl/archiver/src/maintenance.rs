@@ -1,58 +1,33 @@
-//! The archiver's periodic tasks: scanning the repository, storing base snapshots, copying the quorum registers, and
-//! deleting expired objects.
-//!
-//! The archiver summarizes its listing instead of keeping an index in the bucket. Objects then stay
-//! immutable, and archives of earlier releases need no conversion.
+//! Schedules the archiver's periodic tasks, and stores the base snapshots and the copies of the quorum registers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::TryStreamExt;
-use quorate_archive::{ArchiveListing, ArchiveName, BaseManifest, BasePart, ReplayPlan};
+use prost::Message;
+use quorate_archive::{ArchiveEvidence, ArchiveListing, ArchiveName, BaseManifest, BasePart, ReplayPlan};
 use quorate_process::locked;
 use quorate_proto::quorate::v1::ReadRegistersResponse;
-use quorate_repository::FailureReason::{AccessDenied, Corrupt, DeletionRefused};
+use quorate_repository::FailureReason::Corrupt;
 use quorate_repository::clock::{Instant, timeout};
-use quorate_repository::{
-    BackupScanner, BackupState, LISTING_PAGE, LogScan, LogScanner, RefusedDeletions, RepositoryError, Result,
-    StoredObject,
-};
+use quorate_repository::{LISTING_PAGE, LogScanner, PART_BYTES, RefusedDeletions, Result};
 use tokio::sync::Mutex;
 
 use crate::archiver::RETRY_PAUSE;
-use crate::clock::{ClockGuard, own_mark, unix_us};
+use crate::checks::ScanMemory;
+use crate::clock::{ClockGuard, micros, own_mark, unix_us};
 use crate::shipping::TimelineWriter;
 use crate::source::SnapshotChunks;
-use crate::status::{ArchiverActivity, BackupScan};
+use crate::status::ArchiverActivity;
 
-const PART_BYTES: usize = 8 << 20;
-/// Sets how often a large archive is listed completely. The number of scans between two complete listings is this value
-/// times the number of pages in the listing.
-const SCANS_PER_PAGE: usize = 4;
 /// Between complete listings, the start and end of the restore window are checked once in this many scans.
 const SCANS_PER_END_CHECK: u32 = 10;
-/// The time after which the deletion of locked objects is tried again.
-const LOCKED_RETRY: Duration = Duration::from_hours(1);
-const READABILITY_INTERVAL_MIN: Duration = Duration::from_secs(60);
-
-/// Retention does not count a pause in the archive that exceeds twice `--base-every` by this much.
-const PAUSE_MARGIN_US: u64 = 60_000_000;
+/// An upper bound for what encoding and encryption add to a part.
+const FRAMING_BYTES: usize = 128;
 
 /// The name and contents of the most recently uploaded copy of the quorum registers.
 type RegisterCopy = Mutex<Option<(ArchiveName, ReadRegistersResponse)>>;
-
-/// The state that is kept between the scans of one timeline.
-#[derive(Default)]
-struct ScanMemory {
-    log: LogScanner,
-    backups: BackupScanner,
-    /// The number of objects of the log archive in the last complete listing.
-    objects: usize,
-}
-
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
-}
 
 /// Whether a new base is needed. A base that is dated in the future is replaced, because a restore to a time cannot use
 /// it. While the window ends in the future, times do not count, because every new base would look old.
@@ -63,11 +38,11 @@ fn needs_new_base(plan: &ReplayPlan, interval_us: u64) -> bool {
     plan.is_base_due(interval_us) || ClockGuard::is_in_future(plan.base.time_us)
 }
 
-/// Returns the number of scans between complete listings of the log archive. The number grows with the size of the
-/// archive, so that the rate of storage requests stays constant.
+/// Returns the number of scans between complete listings of the log archive. It is the number of pages in the listing,
+/// so that the rate of storage requests stays constant.
 fn scans_per_log_listing(objects: usize, interval: Duration, longest: Duration) -> u32 {
     let limit = longest.as_millis() / interval.as_millis().max(1);
-    let scans = if objects <= LISTING_PAGE { 1 } else { objects.div_ceil(LISTING_PAGE) * SCANS_PER_PAGE };
+    let scans = objects.div_ceil(LISTING_PAGE);
     u32::try_from(limit.min(scans as u128)).unwrap_or(u32::MAX).max(1)
 }
 
@@ -100,27 +75,16 @@ impl TimelineWriter<'_> {
 
     async fn maintain_bases(&self, copied: &RegisterCopy) {
         let (archiver, mut backoff) = (self.archiver, RETRY_PAUSE);
-        let (mut memory, longest) = (ScanMemory::default(), archiver.options.base_every / 4);
+        let (mut memory, longest) = (ScanMemory::default(), archiver.options.check_interval());
         let interval = archiver.options.scan_every.min(longest);
-        let (mut retention_due, mut readability_checked) = (Instant::now(), Instant::now());
+        let mut read_back = BTreeMap::new();
         loop {
-            // Check periodically that the objects are still readable. A lifecycle rule can move objects to cold storage
-            // without changing the listing.
-            if readability_checked.elapsed() >= longest.max(READABILITY_INTERVAL_MIN) && self.check_readability().await
-            {
-                readability_checked = Instant::now();
-            }
             let ensured = self.ensure_window(&mut memory, copied).await;
             let succeeded = archiver.report(ArchiverActivity::Base, ensured).is_some();
             // Delete expired objects even if the previous step failed, because that failure may be caused by a full
             // repository.
-            if Instant::now() >= retention_due {
-                let pruned = self.prune().await;
-                if pruned.as_ref().is_err_and(|error| error.reason == DeletionRefused) {
-                    retention_due = Instant::now() + LOCKED_RETRY.min(longest);
-                }
-                archiver.report(ArchiverActivity::Retention, pruned);
-            }
+            self.prune_if_due(&mut read_back).await;
+            self.check_histories(&mut memory).await;
             let scans = scans_per_log_listing(memory.objects, interval, longest);
             backoff =
                 if succeeded { RETRY_PAUSE } else { (interval * scans.min(SCANS_PER_END_CHECK)).min(2 * backoff) };
@@ -148,11 +112,10 @@ impl TimelineWriter<'_> {
             if !self.pause(interval).await {
                 return false;
             }
-            let started = Instant::now();
-            let listed = self.folder.repository.list(&self.folder.history.backups_prefix()).await;
+            self.check_histories(memory).await;
             // If a backup has disappeared, objects of the log archive may have been removed too, so start a complete
             // listing now.
-            if self.scan_backups(&mut memory.backups, started, &listed).await {
+            if self.may_have_lost_backup(memory).await || self.has_become_readable(memory).await {
                 return true;
             }
             if scan % SCANS_PER_END_CHECK == 0 && self.needs_no_repair(&mut memory.log, copied).await != Ok(true) {
@@ -162,10 +125,10 @@ impl TimelineWriter<'_> {
         self.pause(interval).await
     }
 
-    /// Returns true if three conditions hold: no new base snapshot is due, the first base of the restore window still
-    /// exists, and the latest state can still be restored. Only the newest base and the objects after it are listed.
+    /// Returns true if no new base snapshot is due, the first base of the restore window still exists, the latest state
+    /// can still be restored, and no other timeline has begun. Only the newest base and the objects after it are listed.
     async fn needs_no_repair(&self, log: &mut LogScanner, copied: &RegisterCopy) -> Result<bool> {
-        let (restorable, shipped) = (self.archiver.state().restorable(), self.shipped.borrow().index);
+        let (restorable, shipped) = (self.archiver.state().archive.assess().usable, self.shipped.borrow().index);
         let base_every_us = micros(self.archiver.options.base_every);
         let Some(plan) = restorable.current_plan(self.timeline).filter(|plan| !needs_new_base(plan, base_every_us))
         else {
@@ -175,48 +138,19 @@ impl TimelineWriter<'_> {
         let first_base = restorable.bases().into_iter().find(|base| Some(base.time_us) == from_us);
         let copy = copied.try_lock().ok().and_then(|copy| copy.as_ref().map(|(name, _)| *name));
         for name in first_base.into_iter().chain(copy) {
-            if !self.folder.contains(name).await? {
+            if !self.folder.contains(name).await? || self.folder.contains(name.damage_record()).await == Ok(true) {
                 return Ok(false);
             }
         }
         let uploads = std::mem::take(&mut *locked(&self.uploads));
         let tail = log.scan(&self.folder, Some(plan.base), &uploads).await?.listing;
-        Ok(tail
-            .intact()
-            .current_plan(self.timeline)
-            .is_some_and(|found| found.base == plan.base && found.end.index >= shipped))
-    }
-
-    /// Checks which objects are unreadable, and stores the result in the archiver's state. Returns false if the storage
-    /// could not be checked.
-    async fn check_readability(&self) -> bool {
-        let listing = self.archiver.state().listing.clone();
-        let Ok(found) = self.folder.unreadable_ranges(&listing).await else { return false };
-        let previous = std::mem::replace(&mut self.archiver.state().unreadable, found.records.clone());
-        if let Some(warning) = found.warning(self.folder.history).filter(|_| previous.last() != found.records.last()) {
-            (self.archiver.log)(&warning);
-        }
-        true
-    }
-
-    /// Scans the backups and stores the result in the archiver's status. Returns whether a backup that was intact in
-    /// the previous scan is now missing or no longer intact.
-    async fn scan_backups(
-        &self,
-        scanner: &mut BackupScanner,
-        started: Instant,
-        listed: &Result<Vec<StoredObject>>,
-    ) -> bool {
-        let history = self.folder.history;
-        let found = match listed {
-            Ok(objects) => scanner.scan(&self.folder.repository, history, objects).await,
-            Err(error) => Err(error.clone()),
-        };
-        let scan = BackupScan { history, age_seconds: 0.0, backups: found.clone().ok(), error: found.clone().err() };
-        let previous = self.archiver.state().backups.replace((started, scan)).and_then(|(_, scan)| scan.backups);
-        previous.zip(found.ok()).is_some_and(|(previous, found)| {
-            previous.iter().any(|(name, state)| *state == BackupState::Intact && found.get(name) != Some(state))
-        })
+        let has_new_timeline =
+            tail.timelines().last().map(|span| span.number()) > restorable.timelines().last().map(|span| span.number());
+        Ok(!has_new_timeline
+            && tail
+                .intact()
+                .current_plan(self.timeline)
+                .is_some_and(|found| found.base == plan.base && found.end.index >= shipped))
     }
 
     /// Sleeps for `duration` and returns true. If the timeline ends first, returns false immediately.
@@ -228,7 +162,7 @@ impl TimelineWriter<'_> {
         let mut previous = copied.lock().await;
         let copy = self.archiver.source.register_copy(self.folder.history).await?;
         // After a backward step of the clock, a restore could otherwise prefer an older copy with a later time.
-        let preferred = self.archiver.state().listing.registers_at(copy.time_us);
+        let preferred = self.archiver.state().archive.listing.registers_at(copy.time_us);
         let is_stored = previous.as_ref().is_some_and(|(name, stored)| {
             (&stored.registers, &stored.warnings) == (&copy.registers, &copy.warnings)
                 && copy.time_us.saturating_sub(name.time_us) < micros(self.archiver.options.base_every)
@@ -237,8 +171,8 @@ impl TimelineWriter<'_> {
         });
         if !is_stored {
             let name = ArchiveName::registers(self.timeline, copy.time_us);
-            self.put(name, &copy).await?;
-            self.archiver.state().listing.names.insert(name);
+            self.put(&self.folder, name, &copy).await?;
+            self.archiver.state().archive.listing.names.insert(name);
             // Advance the end of the restore window past this copy of the registers, because a restore uses only copies
             // that were made before that end.
             self.request_upload(Some(Instant::now()));
@@ -247,25 +181,21 @@ impl TimelineWriter<'_> {
         Ok(())
     }
 
-    /// Whether this copy of the registers is in the cached listing, and no failed replay ends at or after the time of
-    /// the copy. Such a replay could have failed because of this copy.
+    /// Whether this copy of the registers is in the cached listing, and no damage is recorded at or after its time. The
+    /// record of a failed replay from a release before 0.7 can also be about this copy.
     fn is_intact(&self, copy: &ArchiveName) -> bool {
         let state = self.archiver.state();
-        state.listing.names.contains(copy) && !state.listing.has_failed_since(copy.time_us)
+        state.archive.listing.names.contains(copy) && !state.archive.listing.has_failed_since(copy.time_us)
     }
 
-    /// Lists the backups and the log archive in one pass. Then uploads a copy of the registers or a base snapshot if
+    /// Scans the repository. Then uploads a copy of the registers or a base snapshot if
     /// one is due, or is needed to restore the latest state.
     async fn ensure_window(&self, memory: &mut ScanMemory, copied: &RegisterCopy) -> Result<()> {
-        let (started, known) = (Instant::now(), self.archiver.state().listing.names.clone());
-        let uploads = std::mem::take(&mut *locked(&self.uploads));
-        let mut scan = memory.log.scan(&self.folder, None, &uploads).await;
-        let backups = scan.as_mut().map(|scan| std::mem::take(&mut scan.backups)).map_err(|error| error.clone());
-        self.scan_backups(&mut memory.backups, started, &backups).await;
-        let LogScan { listing, objects, .. } = scan?;
-        memory.objects = objects;
-        let is_base_due = self.adopt_listing(listing, &known);
-        let recorded = memory.log.record_failures(&self.folder).await;
+        let known = self.archiver.state().archive.clone();
+        let is_base_due = self.adopt(self.scan(memory, &known).await?, &known.listing.names);
+        if self.is_abandoned() {
+            return Ok(());
+        }
         // Replace the last copy of the registers if it is missing or may be damaged. If the mutex is held, a new copy
         // is already being made.
         if copied.try_lock().is_ok_and(|copy| copy.as_ref().is_some_and(|(name, _)| !self.is_intact(name))) {
@@ -279,23 +209,32 @@ impl TimelineWriter<'_> {
             }
             self.store_base().await?;
         }
-        recorded
+        Ok(())
     }
 
-    /// Replaces the cached listing with `listing`, but keeps the names that were added to the cache during the listing
+    /// Replaces the cached evidence with `archive`, but keeps the names that were added to the cache during the listing
     /// request. `known` holds the cached names from before that request. Returns whether a new base snapshot is due.
-    fn adopt_listing(&self, mut listing: ArchiveListing, known: &BTreeSet<ArchiveName>) -> bool {
+    fn adopt(&self, mut archive: ArchiveEvidence, known: &BTreeSet<ArchiveName>) -> bool {
         let (options, mut state) = (self.archiver.options, self.archiver.state());
-        listing.names.extend(state.listing.names.difference(known));
-        let before = std::mem::replace(&mut state.listing, listing);
-        let current =
-            state.restorable().current_plan(self.timeline).filter(|plan| plan.end.index >= self.shipped.borrow().index);
+        archive.listing.names.extend(state.archive.listing.names.difference(known));
+        if let Some(conflict) = archive.assess().conflict.filter(|_| state.archive.conflicts.is_empty()) {
+            (self.archiver.log)(&format!("warning: {conflict}"));
+        }
+        let before = std::mem::replace(&mut state.archive, archive).listing;
+        state.is_scanned = true;
+        let current = state
+            .archive
+            .assess()
+            .usable
+            .current_plan(self.timeline)
+            .filter(|plan| plan.end.index >= self.shipped.borrow().index);
         if current.is_none() && !state.needs_base {
             (self.archiver.log)(
                 "objects of the archive are missing, damaged or unreadable: beginning a new window of restorable revisions",
             );
             (state.gaps, state.archived_at) = (state.gaps + 1, None);
-        } else if !state.needs_base && has_lost_points(&before, &state.listing, self.timeline, micros(options.keep_for))
+        } else if !state.needs_base
+            && has_lost_points(&before, &state.archive.listing, self.timeline, micros(options.keep_for))
         {
             (self.archiver.log)(
                 "objects of the archive are missing or damaged: the restorable revisions now begin at a later base snapshot",
@@ -329,8 +268,8 @@ impl TimelineWriter<'_> {
             let _ = self.folder.repository.delete_each(parts, &mut RefusedDeletions::default()).await;
             return stored.map(drop);
         }
-        self.put(name, &manifest).await?;
-        self.archiver.state().listing.names.insert(name);
+        self.put(&self.folder, name, &manifest).await?;
+        self.archiver.state().archive.listing.names.insert(name);
         self.archiver.state().needs_base = false;
         self.archiver.state().wants_base = false;
         self.update_lag();
@@ -347,49 +286,25 @@ impl TimelineWriter<'_> {
         waited.is_ok_and(|shipped| shipped.read_at > instant)
     }
 
-    /// Uploads a base snapshot in parts. Each part is read back and compared, because retention will delete older bases
-    /// once this base exists.
+    /// Uploads a base snapshot in parts. Each part is read back and compared, so that a base that is listed was intact.
     async fn store_parts(&self, base: ArchiveName, mut download: SnapshotChunks, count: &mut u64) -> Result<()> {
-        loop {
-            let (mut part, mut bytes) = (BasePart::default(), 0);
-            while bytes < PART_BYTES
-                && let Some(chunk) = download.try_next().await?
-            {
-                bytes += chunk.len();
+        let mut next = download.try_next().await?;
+        while let Some(first) = next {
+            let mut part = BasePart { chunks: vec![first] };
+            next = download.try_next().await?;
+            let fits = |part: &BasePart, chunk: &Bytes| part.encoded_len() + chunk.len() + FRAMING_BYTES <= PART_BYTES;
+            while let Some(chunk) = next.take_if(|chunk| fits(&part, chunk)) {
                 part.chunks.push(chunk);
+                next = download.try_next().await?;
             }
             let name = base.part(*count);
             *count += 1;
-            self.put(name, &part).await?;
-            if self.folder.get::<BasePart>(name).await? != part {
+            self.put(&self.folder, name, &part).await?;
+            if self.folder.get_unrecorded::<BasePart>(name).await? != part {
                 return Err(Corrupt.error(format!("{name} differs from what was uploaded; check the storage")));
             }
-            if bytes < PART_BYTES {
-                return Ok(());
-            }
         }
-    }
-
-    async fn prune(&self) -> Result<()> {
-        let expired = {
-            let (options, state) = (self.archiver.options, self.archiver.state());
-            let pause_max_us = micros(options.base_every).saturating_mul(2).saturating_add(PAUSE_MARGIN_US);
-            state.listing.expired(state.listing.period_with_pauses(micros(options.keep_for), pause_max_us))
-        };
-        if expired.is_empty() {
-            return Ok(());
-        }
-        let expired = ArchiveListing { names: expired.into_iter().collect() };
-        let removed = async {
-            let locked = self.folder.delete_expired(&expired).await?;
-            let is_kept = |name: &ArchiveName| locked.iter().any(|(locked, _)| [*name, name.owner()].contains(locked));
-            self.archiver.state().listing.names.retain(|name| !expired.names.contains(name) || is_kept(name));
-            locked.first().map_or(Ok(()), |(_, error)| Err(error.clone()))
-        };
-        removed.await.map_err(|RepositoryError { reason, message }| {
-            let reason = if reason == AccessDenied { DeletionRefused } else { reason };
-            reason.error(format!("expired objects cannot be removed: {message}"))
-        })
+        Ok(())
     }
 }
 
@@ -402,7 +317,7 @@ mod tests {
     #[test]
     fn a_larger_archive_is_listed_less_often() {
         let scans = |objects| scans_per_log_listing(objects, Duration::from_secs(60), Duration::from_hours(6));
-        assert_eq!([0, 1_000, 1_001, 5_000, 200_000].map(scans), [1, 1, 8, 20, 360]);
+        assert_eq!([0, 1_000, 1_001, 5_000, 200_000, 900_000].map(scans), [1, 1, 2, 5, 200, 360]);
     }
 
     #[test]

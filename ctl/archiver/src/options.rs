@@ -32,6 +32,11 @@ pub struct ArchiveOptions {
 }
 
 impl ArchiveOptions {
+    /// The longest time between two complete checks of the archive.
+    pub(crate) fn check_interval(&self) -> Duration {
+        self.base_every / 4
+    }
+
     pub(crate) fn idle_interval(&self) -> Duration {
         // The default interval must not exceed `base_every`, because a new base snapshot becomes due only when the end
         // of the restore window advances.

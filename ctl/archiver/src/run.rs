@@ -13,6 +13,7 @@
 //!   read are not archived.
 //! - The cluster's volumes are rolled back: It begins a new window. If two windows have a revision,
 //!   the newer is used; `--to-time` reaches the older.
+//! - A copy of the cluster archives to the same prefix: It stays on its own timeline, and warns.
 //! - Its clock and the leader's differ: It continues by its own clock, and records the difference.
 //!   Beyond 30 seconds, it also reports an error.
 //! - A segment is missing or damaged: Points from there to the next base cannot be restored. Once
@@ -22,10 +23,14 @@
 //! - The copy of the registers is damaged: Restoring the latest state fails until the next scan.
 //!   With a target, `fetch` warns and uses an older copy or none.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
-use quorate_repository::clock::{sleep, timeout};
-use quorate_repository::{ArchiveFolder, HistoryId, Result};
+use quorate_archive::{ArchiveEvidence, ArchiveListing, ArchiveName};
+use quorate_proto::quorate::v1::LogMark;
+use quorate_repository::FailureReason::{AccessDenied, LogDiverged, LogGap};
+use quorate_repository::clock::{Instant, sleep, timeout};
+use quorate_repository::{ArchiveFolder, HistoryId, RepositoryError, Result};
 
 use crate::archiver::{Archiver, RETRY_PAUSE};
 use crate::clock::{own_mark, unix_us};
@@ -34,12 +39,33 @@ use crate::status::ArchiverActivity;
 
 /// The time limit for the last read and upload when the archiver stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The log position at which a timeline ended because the cluster could not supply the entries that follow it.
-#[derive(Clone, Copy, PartialEq, Eq)]
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// Each attempt to start lists the whole archive, so the pause after a failure of the repository doubles up to this.
+const START_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// A denial can be brief, so the archiver gives up the end of the archive only after this many denials.
+const DENIALS_MAX: u32 = 5;
+/// The number of timelines that the archiver tries to continue. Each running copy of the cluster has one.
+const TIMELINES_TRIED_MAX: usize = 4;
+/// An archive that differs from the cluster's log may belong to a live original. Retention waits this long for that
+/// writer to show itself.
+const OTHER_WRITER_WAIT: Duration = Duration::from_mins(10);
+
+/// The end of a timeline that the archiver has left, and must not resume.
+#[derive(Clone, Copy)]
 struct TimelineEnd {
     history: HistoryId,
     timeline: u64,
+    /// The archiver may return if another archiver has continued the timeline beyond this index.
     index: u64,
+}
+
+enum StartingPoint {
+    Resume {
+        timeline: u64,
+        after: LogMark,
+    },
+    /// Has the reason if there is an archive that cannot be continued.
+    NewTimeline(Option<RepositoryError>),
 }
 
 impl Archiver {
@@ -57,6 +83,7 @@ impl Archiver {
             tokio::select! {
                 biased;
                 index = &mut writing => {
+                    let index = if writer.is_abandoned() { u64::MAX } else { index };
                     ended = Some(TimelineEnd { history: writer.folder.history, timeline: writer.timeline, index });
                 }
                 () = &mut stop => {
@@ -71,43 +98,45 @@ impl Archiver {
 
     async fn open(&self, ended: Option<TimelineEnd>) -> TimelineWriter<'_> {
         self.state().failures.clear();
+        let (mut pause, mut denials) = (RETRY_PAUSE, 0);
         loop {
-            if let Some(writer) = self.report(ArchiverActivity::Starting, self.try_open(ended).await) {
+            if let Some(writer) = self.report(ArchiverActivity::Starting, self.try_open(ended, &mut denials).await) {
                 return writer;
             }
-            sleep(RETRY_PAUSE).await;
+            if self.state().waits_for_cluster {
+                pause = RETRY_PAUSE;
+            }
+            sleep(pause).await;
+            pause = START_PAUSE_MAX.min(2 * pause);
         }
     }
 
-    async fn try_open(&self, ended: Option<TimelineEnd>) -> Result<TimelineWriter<'_>> {
+    async fn try_open(&self, ended: Option<TimelineEnd>, denials: &mut u32) -> Result<TimelineWriter<'_>> {
         self.state().waits_for_cluster = true;
         let asked_us = unix_us();
         let (history, now) = self.source.log_end(false).await?;
         let now = own_mark(now, asked_us);
         self.state().waits_for_cluster = false;
-        let folder = ArchiveFolder { repository: self.repository.clone(), history };
+        let folder = self.repository.archive(history);
         let listing = folder.summary().await?;
-        let (resumed, obstacle) = match folder.last_position(&listing).await {
-            Err(error) if error.is_unreadable_object() => (None, Some(error)),
-            found => (found?, None),
-        };
-        let resumed =
-            resumed.filter(|(end, _)| ended != Some(TimelineEnd { history, timeline: end.timeline, index: end.index }));
-        let (timeline, start) = if let Some((end, mark)) = resumed {
-            (self.log)(&format!("history {history}: resuming after revision {}", mark.revision));
-            (end.timeline, mark)
-        } else {
-            folder.ensure_can_begin_window(&listing, obstacle.as_ref()).await?;
-            if let Some(error) = obstacle {
-                (self.log)(&format!("cannot append to the existing log archive: {error}"));
+        let (timeline, start) = match self.starting_point(&folder, &listing, ended).await? {
+            StartingPoint::Resume { timeline, after } => {
+                (self.log)(&format!("history {history}: resuming after revision {}", after.revision));
+                (timeline, after)
             }
-            (self.log)(&format!("history {history}: beginning a new window at revision {}", now.revision));
-            (listing.names.last().map_or(0, |name| name.timeline.saturating_add(1)).max(now.complete_us), now)
+            StartingPoint::NewTimeline(obstacle) => {
+                folder.ensure_can_begin_window(&listing, obstacle.as_ref()).await?;
+                if let Some(error) = obstacle {
+                    *denials += u32::from(error.reason == AccessDenied);
+                    if error.reason == AccessDenied && *denials < DENIALS_MAX {
+                        return Err(error);
+                    }
+                    (self.log)(&format!("cannot append to the existing log archive: {error}"));
+                }
+                (self.log)(&format!("history {history}: beginning a new window at revision {}", now.revision));
+                (listing.names.last().map_or(0, |name| name.timeline.saturating_add(1)).max(now.complete_us), now)
+            }
         };
-        let unreadable = folder.unreadable_ranges(&listing).await?;
-        if let Some(warning) = unreadable.warning(history) {
-            (self.log)(&warning);
-        }
         // After an encryption key rotation, request a new base snapshot, so that the latest state can be restored
         // without the older key.
         let newest_base = listing.current_plan(timeline).map(|plan| folder.path(plan.base));
@@ -115,10 +144,60 @@ impl Archiver {
             Some(path) => self.repository.has_older_key(&path).await,
             None => false,
         };
-        let mut state = self.state();
-        (state.unreadable, state.wants_base) = (unreadable.records, has_older_key);
-        state.gaps += u64::from(resumed.is_none() && !listing.windows().is_empty());
-        (state.history, state.listing, state.needs_base) = (Some(history), listing, resumed.is_none());
+        let (archive, mut state) = (ArchiveEvidence { listing, ..ArchiveEvidence::default() }, self.state());
+        state.needs_base =
+            archive.assess().usable.current_plan(timeline).is_none_or(|plan| plan.end.index < start.index);
+        state.gaps += u64::from(state.needs_base && !archive.listing.bases().is_empty());
+        (state.history, state.archive, state.is_scanned, state.wants_base) =
+            (Some(history), archive, false, has_older_key);
         Ok(TimelineWriter::new(self, folder, timeline, start))
+    }
+
+    /// Finds the newest timeline whose end is a state of this cluster. The timeline is continued even if it has a gap,
+    /// because the objects in the gap may be missing only from the listing, or may be recovered.
+    async fn starting_point(
+        &self,
+        folder: &ArchiveFolder,
+        listing: &ArchiveListing,
+        ended: Option<TimelineEnd>,
+    ) -> Result<StartingPoint> {
+        let (mut ends, mut obstacle) = (Vec::from_iter(listing.timelines().iter().map(|span| span.last)), None);
+        for _ in 0..TIMELINES_TRIED_MAX {
+            let Some(end) = ArchiveName::newest(&ends).copied() else { break };
+            ends.retain(|other| *other != end);
+            if ended.is_some_and(|left| {
+                (left.history, left.timeline) == (folder.history, end.timeline) && left.index >= end.index
+            }) {
+                break;
+            }
+            let checked = async {
+                let mark = folder.log_at(listing, end.timeline, end.index).await?.end();
+                self.check_continues(folder.history, mark).await.map(|()| LogMark { complete_us: end.time_us, ..mark })
+            };
+            match checked.await {
+                Ok(after) => return Ok(StartingPoint::Resume { timeline: end.timeline, after }),
+                Err(error) if error.reason == LogDiverged => obstacle = Some(error),
+                Err(error) if error.reason == LogGap || error.is_unreadable_object() => {
+                    return Ok(StartingPoint::NewTimeline(Some(error)));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(StartingPoint::NewTimeline(obstacle))
+    }
+
+    /// Fails with `LogGap` or `LogDiverged` if no member can supply the log after `mark`.
+    pub(crate) async fn check_continues(&self, history: HistoryId, mark: LogMark) -> Result<()> {
+        let mut stop = |_, _| Ok(ControlFlow::Break(()));
+        if self.source.log_after(history, mark, READ_TIMEOUT, &mut stop).await.is_ok() {
+            return Ok(());
+        }
+        // A slow member may have the entries.
+        self.source.log_end(true).await?;
+        let checked = self.source.log_after(history, mark, READ_TIMEOUT, &mut stop).await;
+        if checked.as_ref().is_err_and(|error| error.reason == LogDiverged) {
+            self.state().retention_due = Some(Instant::now() + OTHER_WRITER_WAIT);
+        }
+        checked.map(drop)
     }
 }

@@ -6,30 +6,33 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use quorate_archive::{ArchiveName, LogSegment};
 use quorate_process::locked;
 use quorate_proto::quorate::v1::{CommittedEntry, LogMark, ReadLogResponse};
-use quorate_repository::FailureReason::{AccessDenied, LogDiverged, LogGap, StorageUnreachable};
+use quorate_repository::FailureReason::{AccessDenied, LogDiverged, LogGap};
 use quorate_repository::clock::{Instant, sleep, timeout};
 use quorate_repository::{ArchiveFolder, Result};
 use tokio::sync::{Notify, watch};
 
 use crate::archiver::{Archiver, RETRY_PAUSE};
-use crate::clock::StepDetector;
+use crate::clock::{StepDetector, micros};
 use crate::status::ArchiverActivity;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
-/// The initial time limit for a read or an upload. It doubles with each failure, so that slow links still make
-/// progress.
+/// The initial time limit for a read of the log.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(2);
-/// A segment that reaches this size is uploaded immediately.
+/// A segment that reaches this size is uploaded immediately, and a larger backlog is split.
 const SEGMENT_BYTES: usize = 4 << 20;
 /// Reading the log pauses while this many bytes are waiting to be uploaded.
 const BUFFER_BYTES: usize = 32 << 20;
+/// A longer stretch of the log without a mark cannot be stored as one object, so it ends the timeline.
+const UNMARKED_BYTES_MAX: usize = 224 << 20;
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct TimelineWriter<'a> {
     pub archiver: &'a Archiver,
@@ -43,6 +46,7 @@ pub(crate) struct TimelineWriter<'a> {
     upload_now: Notify,
     buffer: Mutex<UnshippedLog>,
     stopped: OnceLock<Instant>,
+    is_abandoned: AtomicBool,
 }
 
 #[derive(Clone, Copy)]
@@ -61,10 +65,18 @@ struct UnshippedLog {
     bytes: usize,
     /// The instant at which the most recent complete read began. A read is complete if it reached the end of the log.
     read_at: Option<Instant>,
+    /// For each buffered index at which a complete read ended, when the last such read began.
+    reads: BTreeMap<u64, Instant>,
     is_final: bool,
 }
 
 impl UnshippedLog {
+    /// Returns the start of the last complete read whose entries all end at or before `index`.
+    fn take_read_up_to(&mut self, index: u64) -> Option<Instant> {
+        let later = self.reads.split_off(&(index + 1));
+        std::mem::replace(&mut self.reads, later).into_values().max()
+    }
+
     /// Whether the upload buffer is full. Only entries up to a log mark can be uploaded, so a buffer without a mark
     /// never counts as full. Its size is then bounded by the size of the member's log.
     fn is_full(&self) -> bool {
@@ -72,8 +84,13 @@ impl UnshippedLog {
     }
 }
 
-fn time_limit(failures: u32) -> Duration {
-    FIRST_TIMEOUT * (1 << failures.min(8))
+/// A time limit doubles with each failure, so that slow links still make progress.
+fn doubled(first: Duration, failures: u32) -> Duration {
+    first * (1 << failures.min(8))
+}
+
+fn memory_of(entries: &[CommittedEntry]) -> usize {
+    entries.iter().map(|entry| entry.proposal.len() + size_of::<(CommittedEntry, LogMark)>()).sum()
 }
 
 impl TimelineWriter<'_> {
@@ -82,6 +99,7 @@ impl TimelineWriter<'_> {
             segment: LogSegment::after(start),
             steps: StepDetector::start(),
             bytes: 0,
+            reads: BTreeMap::new(),
             read_at: None,
             is_final: false,
         });
@@ -97,6 +115,7 @@ impl TimelineWriter<'_> {
             upload_now: Notify::new(),
             buffer,
             stopped: OnceLock::new(),
+            is_abandoned: AtomicBool::new(false),
         }
     }
 
@@ -113,6 +132,15 @@ impl TimelineWriter<'_> {
         *self.stopped.get_or_init(Instant::now)
     }
 
+    /// Ends this timeline, so that the archiver begins another.
+    pub fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::Relaxed)
+    }
+
     /// Requests that the log be uploaded past `instant` within the usual lag, even if the cluster is idle.
     pub fn request_upload(&self, instant: Option<Instant>) {
         let mut awaited = locked(&self.awaited);
@@ -121,14 +149,16 @@ impl TimelineWriter<'_> {
 
     async fn read(&self) {
         let (mut surveyed, mut failures, mut suspects_gap) = (Instant::now(), 0, false);
-        while self.stopped.get().is_none_or(|stopped| locked(&self.buffer).read_at < Some(*stopped)) {
+        while !self.is_abandoned()
+            && self.stopped.get().is_none_or(|stopped| locked(&self.buffer).read_at < Some(*stopped))
+        {
             let result = async {
                 if suspects_gap || failures > 0 || surveyed.elapsed() >= SURVEY_INTERVAL {
                     self.archiver.source.log_end(suspects_gap).await?;
                     surveyed = Instant::now();
                     self.archiver.report(ArchiverActivity::Clock, self.archiver.source.check_clock());
                 }
-                self.read_once(time_limit(failures)).await
+                self.read_once(doubled(FIRST_TIMEOUT, failures)).await
             };
             let result = result.await;
             let is_gap = result.as_ref().is_err_and(|error| matches!(error.reason, LogGap | LogDiverged));
@@ -161,7 +191,9 @@ impl TimelineWriter<'_> {
         let mut receive = |message, skew_us| self.receive(message, skew_us);
         let reading = self.archiver.source.log_after(self.folder.history, after, limit, &mut receive);
         if reading.await?.is_continue() {
-            locked(&self.buffer).read_at = Some(began);
+            let buffer = &mut *locked(&self.buffer);
+            buffer.read_at = Some(began);
+            buffer.reads.insert(buffer.segment.end().index, began);
         }
         Ok(())
     }
@@ -177,10 +209,13 @@ impl TimelineWriter<'_> {
         buffer.segment.skew_us = std::cmp::max_by_key(buffer.segment.skew_us, skew_us, |skew| skew.unsigned_abs());
         // Copy each proposal, because a slice would retain the whole receive buffer of its call.
         let copy = |entry: CommittedEntry| CommittedEntry { proposal: entry.proposal.to_vec().into(), ..entry };
-        buffer.bytes +=
-            entries.iter().map(|entry| entry.proposal.len() + size_of::<(CommittedEntry, LogMark)>()).sum::<usize>();
+        let known = buffer.segment.entries.len();
         let extended = buffer.segment.extend(entries.into_iter().map(copy).collect(), &marks);
+        buffer.bytes += memory_of(&buffer.segment.entries[known..]);
         extended.map_err(|_| LogGap.error("the member's log contradicts the entries received earlier"))?;
+        if buffer.bytes > UNMARKED_BYTES_MAX {
+            return Err(LogGap.error("the archive is too far behind for the member to remember the states in between"));
+        }
         if buffer.bytes >= SEGMENT_BYTES {
             self.upload_now.notify_one();
         }
@@ -199,25 +234,36 @@ impl TimelineWriter<'_> {
                 self.update_lag();
                 continue;
             }
-            let (segment, read_at, is_final) = {
-                let mut buffer = locked(&self.buffer);
-                buffer.bytes = 0;
-                (buffer.segment.seal(), buffer.read_at, buffer.is_final)
-            };
+            let (segment, read_at, is_final) = self.seal();
             let name = segment.name(self.timeline);
             if previous.is_none_or(|previous| (previous.index, previous.time_us) < (name.index, name.time_us)) {
                 self.archiver.state().waits_for_cluster = false;
                 self.store(name, &segment).await;
                 if let Some(stamp) = previous.replace(name).filter(ArchiveName::is_idle_stamp) {
-                    self.archiver.state().listing.names.remove(&stamp);
+                    self.archiver.state().archive.listing.names.remove(&stamp);
                     let folder = self.folder.clone();
                     // If this deletion fails, retention removes the old idle-time segment later.
                     tokio::spawn(async move { folder.delete(stamp).await });
                 }
             }
-            self.shipped.send_replace(ShippedLog { index: name.index, read_at, writes_until: read_at, is_final });
+            let writes_until = read_at.max(self.shipped.borrow().writes_until);
+            self.shipped.send_replace(ShippedLog { index: name.index, read_at, writes_until, is_final });
             self.update_lag();
         }
+    }
+
+    /// Takes the next segment from the buffer. Also returns the values of [`ShippedLog`] that hold once it is stored.
+    fn seal(&self) -> (LogSegment, Option<Instant>, bool) {
+        let (options, mut buffer) = (self.archiver.options, locked(&self.buffer));
+        let next_within_us = micros(options.idle_interval().saturating_add(options.max_lag));
+        let segment = LogSegment { next_within_us, ..buffer.segment.seal(SEGMENT_BYTES) };
+        buffer.bytes -= memory_of(&segment.entries);
+        let read_at = buffer.take_read_up_to(segment.end().index).max(self.shipped.borrow().read_at);
+        let has_backlog = !buffer.segment.marks.is_empty();
+        if has_backlog {
+            self.upload_now.notify_one();
+        }
+        (segment, read_at, buffer.is_final && !has_backlog)
     }
 
     /// Returns `None` if an upload is due. Otherwise returns the instant up to which the cluster is known to have had
@@ -238,20 +284,20 @@ impl TimelineWriter<'_> {
         }
     }
 
-    pub async fn put(&self, name: ArchiveName, message: &impl prost::Message) -> Result<()> {
-        let size = self.folder.put(name, message).await?;
+    pub async fn put(&self, folder: &ArchiveFolder, name: ArchiveName, message: &impl prost::Message) -> Result<()> {
+        let size = folder.put(name, message).await?;
         locked(&self.uploads).insert(name, size);
         Ok(())
     }
 
     async fn store(&self, name: ArchiveName, segment: &LogSegment) {
-        // The time limit grows by one second for each MiB.
+        // A hanging upload is given up when it has used the permitted lag, and one more second for each MiB.
         let allowance = Duration::from_secs((prost::Message::encoded_len(segment) >> 20) as u64);
         for failures in 0.. {
-            let limit = time_limit(failures) + allowance;
-            let slow =
-                || Err(StorageUnreachable.error(format!("the storage did not accept a segment within {limit:?}")));
-            let result = match timeout(limit, self.put(name, segment)).await.unwrap_or_else(slow) {
+            let limit = doubled(self.archiver.options.max_lag.max(FIRST_TIMEOUT), failures) + allowance;
+            let (folder, began) =
+                (self.folder.repository.with_timeout_at_most(limit).archive(self.folder.history), Instant::now());
+            let result = match self.put(&folder, name, segment).await {
                 // A write-once bucket may already contain this segment, uploaded by another archiver with different
                 // times in its log marks.
                 Err(error) if error.reason == AccessDenied && self.folder.segment(name).await.is_ok() => Ok(()),
@@ -260,8 +306,8 @@ impl TimelineWriter<'_> {
             if self.archiver.report(ArchiverActivity::Uploading, result).is_some() {
                 break;
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(doubled(RETRY_PAUSE, failures).min(RETRY_PAUSE_MAX).saturating_sub(began.elapsed())).await;
         }
-        self.archiver.state().listing.names.insert(name);
+        self.archiver.state().archive.listing.names.insert(name);
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_archive::{ArchiveListing, ArchiveName};
+use quorate_archive::ArchiveEvidence;
 use quorate_repository::FailureReason::{ClusterUnavailable, StorageUnreachable};
 use quorate_repository::clock::{self, Instant};
 use quorate_repository::{BackupState, HistoryId, HistoryWindow, RepositoryError};
@@ -24,11 +24,14 @@ pub(crate) enum ArchiverActivity {
 #[derive(Debug, Default)]
 pub(crate) struct ArchiverState {
     pub history: Option<HistoryId>,
-    /// The summarized listing of the last scan, and the objects that were stored since.
-    pub listing: ArchiveListing,
-    /// The ranges that are unreadable but not damaged, expressed as the names of failed-replay records. Retention
-    /// ignores these ranges.
-    pub unreadable: Vec<ArchiveName>,
+    /// The result of the last scan, and the objects that were stored since.
+    pub archive: ArchiveEvidence,
+    /// Until the first scan, `archive` is only a listing, which is not enough to report a window.
+    pub is_scanned: bool,
+    /// Why the other histories in the repository keep a restore from choosing a state.
+    pub other_writer: Option<String>,
+    /// Retention does not run before this instant.
+    pub retention_due: Option<Instant>,
     /// Every write acknowledged before this instant can be restored.
     pub archived_at: Option<Instant>,
     pub waits_for_cluster: bool,
@@ -36,7 +39,8 @@ pub(crate) struct ArchiverState {
     pub needs_base: bool,
     /// Whether a new base is needed ahead of schedule, because the newest base is encrypted with an older key.
     pub wants_base: bool,
-    pub failures: BTreeMap<ArchiverActivity, RepositoryError>,
+    /// The current failures, and when each was last logged.
+    pub failures: BTreeMap<ArchiverActivity, (RepositoryError, Instant)>,
     pub gaps: u64,
     /// The last scan of the backups, and when it began.
     pub backups: Option<(Instant, BackupScan)>,
@@ -66,18 +70,17 @@ pub struct ArchiverStatus {
     /// window was lost.
     pub gaps: u64,
     pub error: Option<RepositoryError>,
+    /// Why a restore must be told which writer of the repository is meant.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl ArchiverState {
-    /// The listing without damaged and unreadable objects.
-    pub fn restorable(&self) -> ArchiveListing {
-        ArchiveListing { names: self.listing.names.iter().chain(&self.unreadable).copied().collect() }.intact()
-    }
-
     pub fn status(&self, uptime: Duration, max_lag: Duration) -> ArchiverStatus {
+        let mut assessment = self.archive.assess();
         let window = self
             .history
-            .zip(self.restorable().windows().pop())
+            .zip(assessment.windows.pop().filter(|_| self.is_scanned))
             .map(|(id, window)| HistoryWindow::of_archive(id, window));
         let age_of_window = || clock::now().duration_since(window?.to_time).try_into().ok();
         let lag = self.archived_at.map(|at| at.elapsed()).or_else(age_of_window).unwrap_or(uptime);
@@ -86,8 +89,16 @@ impl ArchiverState {
                 if self.waits_for_cluster { (ClusterUnavailable, "cluster") } else { (StorageUnreachable, "storage") };
             reason.error(format!("the archive is more than {max_lag:?} behind and is waiting for the {cause}"))
         });
-        let error = self.failures.values().next().cloned().or(overdue);
-        ArchiverStatus { history: self.history, window, lag_seconds: lag.as_secs_f64(), gaps: self.gaps, error }
+        let error = self.failures.values().next().map(|(error, _)| error.clone()).or(overdue);
+        let warnings = assessment.conflict.iter().map(ToString::to_string).chain(self.other_writer.clone()).collect();
+        ArchiverStatus {
+            history: self.history.filter(|_| self.is_scanned),
+            window,
+            lag_seconds: lag.as_secs_f64(),
+            gaps: self.gaps,
+            error,
+            warnings,
+        }
     }
 }
 
@@ -115,6 +126,12 @@ impl ArchiverStatus {
                 "Whether the archiver has an error.",
                 &reason,
                 self.error.is_some().into(),
+            ),
+            render_metric(
+                "quorate_archive_ambiguous",
+                "Whether another writer keeps a restore from choosing a state.",
+                "",
+                (!self.warnings.is_empty()).into(),
             ),
         ];
         if let Some(HistoryWindow { from_revision, from_time, to_revision, to_time, .. }) = self.window {

@@ -34,7 +34,7 @@ const UPLOAD_OBSERVATION: Duration = Duration::from_secs(3);
 /// The time that the user has to react to the warning that newer data is about to be discarded.
 const DISCARD_DELAY: Duration = Duration::from_secs(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The longest pause after a failed copy or a refused login, because these attempts put load on the source.
+/// The longest pause after a failed copy, login or search of an archive, because these attempts put load on the source.
 const COSTLY_RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
 
 /// A source that is not a Quorate cluster, and whose changes another crate copies.
@@ -109,7 +109,9 @@ impl Follower {
                         return error;
                     }
                     let is_costly = self.progress.status().phase == FollowerPhase::Seeding
-                        || error.reason == FollowReason::AccessDenied;
+                        || error.reason == FollowReason::AccessDenied
+                        || (matches!(self.source, FollowedSource::Quorate(LogSource::Archive(..)))
+                            && error.reason != FollowReason::ReplicaUnavailable);
                     self.progress.failing(&error);
                     pause = (pause * 2).min(if is_costly { COSTLY_RETRY_PAUSE_MAX } else { RETRY_PAUSE_MAX });
                 }

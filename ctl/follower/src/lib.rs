@@ -10,6 +10,7 @@
 mod failure;
 mod follower;
 mod pending;
+mod polling;
 mod progress;
 mod roles;
 mod seed;

@@ -54,6 +54,12 @@ impl PendingLog {
         self.entries.back().map_or(self.position, |entry| ReplicaPosition { index: entry.index, term: entry.term })
     }
 
+    /// Like [`PendingLog::end`], with the data hash at that position, or 0 if it is unknown.
+    pub fn end_mark(&self) -> LogMark {
+        let (ReplicaPosition { index, term }, (hashed, hash)) = (self.end(), self.last_hash);
+        LogMark { index, term, data_hash: if hashed == index { hash } else { 0 }, ..LogMark::default() }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

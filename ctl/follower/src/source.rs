@@ -92,9 +92,11 @@ impl LogSource {
                 let followed = replica.source.filter(|_| replica.role() == Role::Replica && replica.position.is_some());
                 let history = match followed.map(history_of) {
                     Some(followed) if chosen.is_none_or(|chosen| chosen == followed) => {
-                        newest_successor(repository, followed, chosen.is_some()).await?
+                        let later = repository.later_histories(followed).await?;
+                        let candidates = if chosen.is_some() { &[][..] } else { &later };
+                        repository.successor(followed, candidates).await?.unwrap_or(followed)
                     }
-                    _ => usable_base(repository, *chosen, seed_before_us).await?.history,
+                    _ => supported(repository.archived_base(*chosen, seed_before_us).await?)?.history,
                 };
                 Ok(InspectedSource { id: source_of(history), status: None })
             }
@@ -122,7 +124,8 @@ impl LogSource {
                 Ok(SourceCopy { mark, chunks: chunks.boxed() })
             }
             LogSource::Archive(repository, _) => {
-                let base = usable_base(repository, Some(history_of(id)), before_us).await?;
+                let base = repository.archived_base(Some(history_of(id)), before_us).await?;
+                let base = supported(base.or_fallback().await?)?;
                 let mark = base.mark;
                 let chunks = stream::try_unfold(base, |mut base| async move {
                     Ok::<_, FollowError>(base.next_part().await?.map(|part| (part, base)))
@@ -133,12 +136,7 @@ impl LogSource {
     }
 }
 
-async fn usable_base(
-    repository: &Repository,
-    history: Option<HistoryId>,
-    before_us: u64,
-) -> Result<ArchivedBase, FollowError> {
-    let base = repository.archived_base(history, before_us).await?;
+fn supported(base: ArchivedBase) -> Result<ArchivedBase, FollowError> {
     if base.mark.data_hash == 0 {
         return Err(FollowReason::Unsupported.error(format!(
             "source: the base backup at revision {} was archived before release 0.4: upgrade the source and its archiver, and wait for a new base backup",
@@ -146,23 +144,4 @@ async fn usable_base(
         )));
     }
     Ok(base)
-}
-
-/// Returns the newest backup history in the repository that has replaced `followed` through a restore. Returns
-/// `followed` if no history has replaced it, or if `is_pinned` is set.
-pub(crate) async fn newest_successor(
-    repository: &Repository,
-    followed: HistoryId,
-    is_pinned: bool,
-) -> Result<HistoryId, FollowError> {
-    let histories = repository.histories().await?;
-    if !histories.contains(&followed) {
-        return Err(FollowReason::InvalidConfiguration.error(format!(
-            "source: the repository does not have history {followed}, which the replica follows: check --repository and --prefix, or \
-             name the new source with --history"
-        )));
-    }
-    let is_later =
-        |other: &HistoryId| other.dataset_id == followed.dataset_id && other.incarnation > followed.incarnation;
-    Ok(histories.into_iter().filter(|other| !is_pinned && is_later(other)).max().unwrap_or(followed))
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use quorate_archiver::unix_us;
 use quorate_client::Client;
 use quorate_cutover::halt_obstacle;
-use quorate_process::locked;
+use quorate_process::{locked, note};
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};
 use quorate_proto::quorate::v1::{
     CommittedEntry, LogMark, ReadLogResponse, ReplicaApplyRequest, ReplicaPosition, ReplicaSource,
@@ -25,9 +25,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::failure::{FollowError, FollowReason, FollowReasonExt};
 use crate::pending::PendingLog;
+use crate::polling::{ARCHIVE_TICK, ArchivePolling};
 use crate::progress::FollowerProgress;
 use crate::service::{Refusal, ReplicaCall, identity, replica_status};
-use crate::source::{LogSource, SourceCluster, history_of, is_restored, newest_successor};
+use crate::source::{LogSource, SourceCluster, history_of, is_restored};
 
 /// The interval at which the follower sends heartbeats to an idle replica. The replica's reported lag and its watches
 /// depend on these heartbeats.
@@ -40,9 +41,6 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 /// The time limit for receiving each message of the log stream. Keepalive pings detect a dead member sooner.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval between listings of the archive. Object stores charge for each listing.
-const ARCHIVE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StreamTiming {
@@ -67,6 +65,8 @@ struct StreamState {
     source_revision: i64,
     /// Whether the source has responded since the last report to the replica.
     has_contact: bool,
+    /// Whether the archive has had writes since the reader last chose its pause.
+    has_new_writes: bool,
     /// The reader's current failure.
     problem: Option<FollowError>,
     /// Set once the reader has failed permanently. The replica records this halt state after it has applied all
@@ -96,6 +96,7 @@ impl<'a> LogStream<'a> {
             clock_offset_us: (0, 0),
             source_revision: 0,
             has_contact: false,
+            has_new_writes: false,
             problem: None,
             ending: None,
         });
@@ -237,15 +238,31 @@ impl<'a> LogStream<'a> {
     /// Reads until the log cannot be continued.
     async fn read_archive(&self, repository: &Repository, is_pinned: bool) -> (FollowError, Halt) {
         let followed = history_of(self.id);
-        let (mut archive, mut checked, mut previous) = (repository.archive_reader(followed), Instant::now(), None);
+        let (mut archive, mut polling) = (repository.archive_reader(followed), ArchivePolling::default());
+        let (mut previous, mut copies) = (None, Vec::new());
         loop {
             let mut result = self.read_segments(&mut archive).await;
-            if matches!(result, Ok(false)) && checked.elapsed() >= RESTORE_CHECK_INTERVAL {
-                match newest_successor(repository, followed, is_pinned).await {
-                    Ok(found) if found != followed => return changed(followed, found),
-                    found => result = found.map(|_| false),
+            let has_writes = std::mem::take(&mut locked(&self.state).has_new_writes);
+            // A full buffer stops the reader, which then cannot know whether the writer is alive.
+            let is_silent = archive.is_writer_silent() && !locked(&self.state).log.is_full();
+            if result.is_ok() && polling.is_history_check_due(is_silent) {
+                let checked = async {
+                    let later = repository.later_histories(followed).await?;
+                    let may_be_replaced = !is_pinned && is_silent;
+                    Ok((repository.successor(followed, if may_be_replaced { &later } else { &[] }).await?, later))
+                };
+                match checked.await {
+                    Ok((Some(found), _)) => return changed(followed, found),
+                    Ok((None, later)) => {
+                        for copy in later.iter().filter(|copy| !copies.contains(*copy)) {
+                            note(&format!(
+                                "warning: the repository also has the restored copy {copy}; still following {followed}"
+                            ));
+                        }
+                        copies = later;
+                    }
+                    Err(error) => result = Err(error),
                 }
-                checked = Instant::now();
             }
             let earlier = std::mem::replace(&mut previous, result.as_ref().err().map(|error| error.reason));
             match result {
@@ -255,23 +272,29 @@ impl<'a> LogStream<'a> {
                 }
                 result => locked(&self.state).problem = result.err(),
             }
-            sleep(ARCHIVE_POLL_INTERVAL).await;
+            // The replica ends its watches if it has no contact with the source, so a successful listing counts as
+            // contact until the next one. The lag comes from the times in the archive, and is not affected.
+            for _ in 0..polling.ticks_after(has_writes) {
+                sleep(ARCHIVE_TICK).await;
+                self.record_contact(archive.revision());
+            }
         }
     }
 
     /// Reads up to the end of the archive, or until the buffer is full. Returns whether it has found new entries.
     async fn read_segments(&self, archive: &mut ArchiveReader) -> Result<bool, FollowError> {
-        let end = || locked(&self.state).log.end().index;
+        let end = || locked(&self.state).log.end_mark();
         let is_full = || locked(&self.state).log.is_full();
         let start = end();
         while !is_full()
             && let Some(segment) = archive.segment_after(end()).await?
         {
+            locked(&self.state).has_new_writes |= segment.has_writes();
             self.receive(segment.entries, &[&[segment.start][..], &segment.marks].concat())?;
             self.record_contact(archive.revision());
         }
         self.record_contact(archive.revision());
-        Ok(end() > start)
+        Ok(end().index > start.index)
     }
 
     /// Returns the next apply request for the replica, and the reader failure that the request reports, if any.

@@ -13,10 +13,10 @@ use quorate_backup::{BackupFile, Contents};
 use crate::error::FailureReason::{Corrupt, StorageUnreachable};
 use crate::error::Result;
 use crate::history::HistoryId;
-use crate::inventory::{BackupHealth, StoredBackup};
+use crate::inventory::{BackupFolder, BackupHealth, DAMAGE_PREFIX, Inventory, StoredBackup, folders};
 use crate::manifest::{BackupManifest, BackupName, FORMAT, MANIFEST};
 use crate::parts::{PartWriter, StoredParts};
-use crate::store::Repository;
+use crate::store::{RefusedDeletions, Repository};
 use crate::system::blocking;
 
 const READ_BYTES: u64 = 1 << 20;
@@ -73,8 +73,45 @@ impl Repository {
         path: &Path,
         progress: impl FnMut(u64, u64),
     ) -> Result<BackupFile> {
-        self.download_unchecked(manifest, path, progress).await?;
-        check_file(manifest, path).await
+        let checked = async {
+            self.download_unchecked(manifest, path, progress).await?;
+            check_file(manifest, path).await
+        };
+        self.noting_backup_damage(manifest, checked.await).await
+    }
+
+    /// Passes on the result of reading a backup, after recording any damage that it shows.
+    pub(crate) async fn noting_backup_damage<T>(&self, manifest: &BackupManifest, read: Result<T>) -> Result<T> {
+        let error = match read {
+            Err(error) if error.reason == Corrupt && self.records_damage => error,
+            read => return read,
+        };
+        let recorded = async {
+            match self.backup_folder(manifest).await? {
+                Some(folder) if folder.damage_records().next().is_none() => {
+                    let path = format!("{}/{DAMAGE_PREFIX}{}", folder.path, folder.next_record_time().as_millisecond());
+                    self.put(&path, error.message.clone().into()).await
+                }
+                // The damage is known, or retention has removed the backup during the read.
+                _ => Ok(()),
+            }
+        };
+        Err(match recorded.await {
+            Ok(()) => error,
+            Err(cause) => Corrupt.error(format!("{error}; this damage cannot be recorded in the repository: {cause}")),
+        })
+    }
+
+    /// Removes the records of damage of a backup that a restore has used successfully. A restore may lack the
+    /// permission to delete, so a failure is ignored. A verification supersedes the records in any case.
+    pub(crate) async fn note_backup_intact(&self, inventory: &Inventory, backup: &StoredBackup) {
+        let Some(folder) = inventory.incomplete.get(&backup.manifest.data.folder) else { return };
+        let records = folder.damage_records().map(|record| record.path.clone()).collect();
+        let _ = self.delete_each(records, &mut RefusedDeletions::default()).await;
+    }
+
+    pub(crate) async fn backup_folder(&self, manifest: &BackupManifest) -> Result<Option<BackupFolder>> {
+        Ok(folders(manifest.history, &self.list_confirmed(&manifest.data.folder).await?).pop())
     }
 
     pub(crate) async fn download_unchecked(

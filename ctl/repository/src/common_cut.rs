@@ -27,7 +27,7 @@ impl Repository {
     }
 
     async fn partners(&self) -> Result<Vec<String>> {
-        let objects = self.list(PARTNERS).await?;
+        let objects = self.list_confirmed(PARTNERS).await?;
         let names = objects.iter().filter_map(|object| object.path.rsplit('/').next()?.strip_suffix(PARTNER_SUFFIX));
         Ok(names.map(str::to_owned).collect())
     }

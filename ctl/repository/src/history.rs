@@ -3,10 +3,17 @@
 use std::fmt;
 use std::str::FromStr;
 
-use jiff::Timestamp;
-use quorate_archive::{ArchiveWindow, timestamp};
+use jiff::{SignedDuration, Timestamp};
+use quorate_archive::{ArchiveWindow, CLOCK_TOLERANCE_US, timestamp};
 use quorate_backup::BackupOrigin;
 use serde::{Deserialize, Serialize};
+
+/// The epoch of incarnation numbers, 2026-01-01, in Unix microseconds. The incarnation of a restored backup history is
+/// the time of the restore, in microseconds since this epoch.
+pub(crate) const INCARNATION_EPOCH_US: u64 = 1_767_225_600_000_000;
+const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_micros(CLOCK_TOLERANCE_US.cast_signed());
+/// A backup is dated when its command starts, which can be this long before it reads a cluster that is being restored.
+const IN_PLACE_TOLERANCE: SignedDuration = SignedDuration::from_secs(30);
 
 /// Identifies a backup history, which is the lifetime of a cluster between two restores. Revisions are comparable only
 /// within one history.
@@ -22,6 +29,17 @@ pub struct HistoryId {
 impl HistoryId {
     pub fn of(origin: &BackupOrigin) -> HistoryId {
         HistoryId { dataset_id: origin.dataset_id, incarnation: origin.incarnation, cluster_id: origin.cluster_id }
+    }
+
+    /// Whether this restored history had already begun when the history `older` was last seen alive. It is then a copy
+    /// of that cluster rather than its successor. `first_point` is the oldest point that this history still has.
+    pub(crate) fn ran_beside(self, older: HistoryId, alive_at: Timestamp, first_point: Option<Timestamp>) -> bool {
+        // A cluster that is restored in place keeps its ID, and serves the older history until the restore is complete.
+        if self.cluster_id == older.cluster_id {
+            return first_point.is_some_and(|first| alive_at.duration_since(first) > IN_PLACE_TOLERANCE);
+        }
+        let restored = timestamp(self.incarnation.saturating_add(INCARNATION_EPOCH_US));
+        alive_at.duration_since(first_point.map_or(restored, |first| first.min(restored))) > CLOCK_TOLERANCE
     }
 
     pub fn log_prefix(self) -> String {

@@ -1,18 +1,24 @@
 //! Reads which backups a repository has.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 
+use crate::clock;
 use crate::envelope::overhead;
 use crate::error::FailureReason::{
     AccessDenied, BackupNotFound, Corrupt, InvalidConfiguration, NoBackup, StorageUnreachable, WrongKey,
 };
 use crate::error::{RepositoryError, Result};
 use crate::history::{HistoryId, HistoryWindow};
-use crate::manifest::{BackupManifest, MANIFEST};
+use crate::manifest::{BackupManifest, BackupName, MANIFEST};
 use crate::store::{CONCURRENCY, Repository, StoredObject};
+
+/// Begins the name of a record of damage. Unlike a failed verification, such a record does not make the default restore
+/// choose an older backup, because a restore that is retried automatically would then lose writes without anyone's
+/// consent.
+pub(crate) const DAMAGE_PREFIX: &str = "damaged-";
 
 #[derive(Clone, Default, Debug)]
 pub struct Inventory {
@@ -24,8 +30,8 @@ pub struct Inventory {
     /// The folders that have no manifest. They belong to uploads or deletions that are still running or were
     /// interrupted.
     pub(crate) unfinished: Vec<BackupFolder>,
-    /// The folders of the backups that lack a part or have a part of the wrong size.
-    pub(crate) incomplete: BTreeSet<String>,
+    /// The backups that lack a part, have a part of the wrong size, or that a reader has found damaged, by folder.
+    pub(crate) incomplete: BTreeMap<String, BackupFolder>,
     /// The newest modification time of any listed object. The storage service's clock is at least this late.
     pub(crate) modified: Timestamp,
     /// When the newest readable manifest was stored.
@@ -64,9 +70,26 @@ impl BackupFolder {
         self.objects.iter().find(|object| file_name(&object.path) == MANIFEST)
     }
 
-    /// When the backup was completed. A later verification does not change this time.
+    /// A time that is not before the backup began. Copying a repository renews the modification times, so an earlier
+    /// time in the backup's generated name or in a verification result takes precedence.
     pub fn stored_at(&self) -> Timestamp {
-        self.manifest().map_or(self.modified, |manifest| manifest.modified)
+        let checked =
+            self.objects.iter().filter_map(|object| BackupHealth::of_marker(file_name(&object.path))?.checked_at());
+        let modified = self.manifest().map_or(self.modified, |manifest| manifest.modified);
+        checked.chain(BackupName::generated_before(&self.name)).fold(modified, Ord::min)
+    }
+
+    /// The records of the damage that readers have found since the last verification.
+    pub fn damage_records(&self) -> impl Iterator<Item = &StoredObject> {
+        self.objects.iter().filter(|object| damage_time(&object.path) > self.health.checked_at())
+    }
+
+    /// The time for a new verification result or record of damage. It is later than that of all earlier ones, even if a
+    /// machine whose clock was ahead wrote them.
+    pub fn next_record_time(&self) -> Timestamp {
+        let last = self.objects.iter().map(|object| damage_time(&object.path)).fold(self.health.checked_at(), Ord::max);
+        let time_ms = clock::now().as_millisecond().max(last.unwrap_or_default().as_millisecond() + 1);
+        Timestamp::from_millisecond(time_ms).unwrap_or(Timestamp::MAX)
     }
 
     pub fn parts(&self) -> impl Iterator<Item = &StoredObject> {
@@ -74,14 +97,22 @@ impl BackupFolder {
         self.objects.iter().filter(move |object| number(object).is_some())
     }
 
-    pub fn has_all_parts(&self, BackupManifest { data, encrypted, .. }: &BackupManifest) -> bool {
+    /// Whether the listing has all parts, with the right total size, and no reader has found damage.
+    pub fn is_complete(&self, BackupManifest { data, encrypted, .. }: &BackupManifest) -> bool {
         let stored: u64 = self.parts().map(|part| part.size).sum();
-        self.parts().count() as u64 == data.count && stored == data.bytes + data.count * overhead(*encrypted)
+        self.damage_records().next().is_none()
+            && self.parts().count() as u64 == data.count
+            && stored == data.bytes + data.count * overhead(*encrypted)
     }
 }
 
 fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
+}
+
+/// If the object records that a reader found a backup damaged, returns when that was.
+pub(crate) fn damage_time(path: &str) -> Option<Timestamp> {
+    Timestamp::from_millisecond(file_name(path).strip_prefix(DAMAGE_PREFIX)?.parse().ok()?).ok()
 }
 
 impl BackupHealth {
@@ -140,9 +171,9 @@ impl Inventory {
         errors.find(|error| matches!(error.reason, AccessDenied | WrongKey)).cloned()
     }
 
-    /// Whether the listing has all parts of the backup, with the right total size.
+    /// Whether the listing has all parts of the backup, with the right total size, and no reader has found damage.
     pub fn is_complete(&self, backup: &StoredBackup) -> bool {
-        !self.incomplete.contains(&backup.manifest.data.folder)
+        !self.incomplete.contains_key(&backup.manifest.data.folder)
     }
 
     /// Returns a copy of this inventory in which every incomplete backup is marked as having failed verification.
@@ -167,22 +198,26 @@ impl Inventory {
 impl Repository {
     /// Reads every manifest. An unreadable manifest affects only its own backup.
     pub async fn inventory(&self) -> Result<Inventory> {
+        self.inventory_of(&self.histories().await?).await
+    }
+
+    pub(crate) async fn inventory_of(&self, histories: &[HistoryId]) -> Result<Inventory> {
         let mut inventory = Inventory::default();
-        for history in self.histories().await? {
-            let folders = folders(history, &self.list(&history.backups_prefix()).await?);
+        for &history in histories {
+            let folders = folders(history, &self.list_confirmed(&history.backups_prefix()).await?);
             let reads = stream::iter(folders).map(|folder| async move {
-                match if folder.manifest().is_some() { self.manifest(&folder).await.map(Some) } else { Ok(None) } {
-                    Err(error) => self.isolate(error).await.map(|error| (folder, Err(error))),
-                    manifest => Ok((folder, manifest)),
-                }
+                self.isolate(|| self.find_manifest(&folder)).await.map(|manifest| (folder, manifest))
             });
             for (folder, manifest) in reads.buffered(CONCURRENCY).try_collect::<Vec<_>>().await? {
                 inventory.modified = inventory.modified.max(folder.modified);
                 match manifest {
                     Ok(Some(manifest)) => {
                         inventory.last_readable = inventory.last_readable.max(Some(folder.stored_at()));
-                        inventory.incomplete.extend((!folder.has_all_parts(&manifest)).then_some(folder.path));
-                        inventory.backups.push(StoredBackup { manifest, health: folder.health });
+                        let backup = StoredBackup { manifest, health: folder.health };
+                        if !folder.is_complete(&backup.manifest) {
+                            inventory.incomplete.insert(folder.path.clone(), folder);
+                        }
+                        inventory.backups.push(backup);
                     }
                     Ok(None) => inventory.unfinished.push(folder),
                     Err(error) => inventory.unreadable.push((folder, error)),
@@ -201,33 +236,41 @@ impl Repository {
         Ok(inventory)
     }
 
-    /// Reads the manifest of a backup. A manifest that is listed but not found is reported as unreadable, because
-    /// treating it as an unfinished upload would let pruning remove the backup.
-    pub(crate) async fn manifest(&self, folder: &BackupFolder) -> Result<BackupManifest> {
-        let bytes = self.get(&format!("{}/{MANIFEST}", folder.path)).await?;
+    /// Reads the manifest of a backup. Returns `None` for an unfinished upload, which pruning removes. That needs both
+    /// the listing and a read to show no manifest.
+    pub(crate) async fn find_manifest(&self, folder: &BackupFolder) -> Result<Option<BackupManifest>> {
+        let path = format!("{}/{MANIFEST}", folder.path);
+        let bytes =
+            match if folder.manifest().is_some() { self.get(&path).await.map(Some) } else { self.find(&path).await } {
+                Ok(Some(bytes)) => bytes,
+                // S3 denies the read of an absent object if listing is allowed only below a prefix. The denial shows the
+                // absence if another object of the folder can be read.
+                Err(error) if error.reason == AccessDenied && folder.manifest().is_none() => {
+                    self.probe(&folder.objects[0].path).await?;
+                    return if self.find(&path).await.is_err_and(|again| again.reason == AccessDenied) {
+                        Ok(None)
+                    } else {
+                        Err(error)
+                    };
+                }
+                other => return other.map(|_| None),
+            };
         let manifest = BackupManifest::decode(&bytes)?;
         if (&manifest.data.folder, manifest.history) != (&folder.path, folder.history) {
             return Err(Corrupt.error("the manifest belongs to a different backup folder"));
         }
-        Ok(manifest)
+        Ok(Some(manifest))
     }
 
     /// Returns the error that explains why nothing restorable was found. No other function returns [`NoBackup`].
     pub async fn explain_absence(&self) -> RepositoryError {
-        let objects = match self.list("").await {
-            Ok(objects) => objects,
-            Err(error) => return error,
-        };
-        if let Some(object) = objects.iter().find(|object| is_trace_of_backup(&object.path)) {
-            return BackupNotFound.error(format!(
-                "the repository has no usable backup, but it contains {}: check --repository and --prefix",
-                object.path
-            ));
+        if let Err(error) = self.ensure_no_trace().await {
+            return error;
         }
         if let Err(error) = self.ensure_no_hidden_backup().await.and(self.ensure_no_partner_has_cut().await) {
             return error;
         }
-        // Any web page parses as an empty listing, so confirm that the endpoint is object storage by reading a
+        // Confirm that the endpoint is object storage by reading a
         // nonexistent object. A denial also counts as confirmation, because S3 denies this read if listing is allowed
         // only below a prefix.
         match self.find("absent").await {
@@ -239,6 +282,21 @@ impl Repository {
                 InvalidConfiguration.error("the endpoint does not behave like object storage: check --storage-endpoint")
             }
         }
+    }
+
+    /// Fails if either of two listings shows that data was backed up.
+    async fn ensure_no_trace(&self) -> Result<()> {
+        for _ in 0..2 {
+            let mut pages = self.pages("", None)?;
+            while let Some(page) = pages.next_page().await? {
+                if let Some(StoredObject { path, .. }) = page.iter().find(|object| is_trace_of_backup(&object.path)) {
+                    return Err(BackupNotFound.error(format!(
+                        "the repository has no usable backup, but it contains {path}: check --repository and --prefix"
+                    )));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a versioned bucket still has versions of deleted backups. Those backups can be recovered, so the

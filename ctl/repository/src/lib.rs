@@ -11,6 +11,7 @@ mod common_cut;
 mod connector;
 mod envelope;
 mod error;
+mod fetch;
 mod folders;
 mod history;
 mod inventory;
@@ -29,13 +30,17 @@ mod store;
 mod system;
 mod verify;
 
-pub use archive::{ArchiveFolder, ArchiveReader, ArchivedBase, LogScan, LogScanner, ReplayedBackup, write_backup};
+pub use archive::{
+    ArchiveFolder, ArchiveReader, ArchiveVerification, ArchivedBase, LogScan, LogScanner, ReplayScope,
+    UnreadableRanges, write_backup,
+};
 pub use error::{FailureReason, RepositoryError, Result};
+pub use fetch::{FetchProgress, FetchedState};
 pub use history::{HistoryId, HistoryWindow};
 pub use inventory::{BackupHealth, Inventory, StoredBackup};
 pub use manifest::{BackupManifest, BackupName};
 pub use options::RepositoryOptions;
-pub use parts::{PartWriter, StoredParts};
+pub use parts::{PART_BYTES, PartWriter, StoredParts};
 pub use prune::PruneOutcome;
 pub use restore_points::{RestorePoint, RestorePoints, RestoreSelector};
 pub use retention::RetentionPolicy;

@@ -21,6 +21,8 @@
 use std::str::FromStr;
 
 use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
 
 use crate::error::FailureReason::{Corrupt, UnsupportedFormat};
@@ -30,6 +32,7 @@ use crate::parts::StoredParts;
 
 pub(crate) const MANIFEST: &str = "manifest";
 pub(crate) const FORMAT: u64 = 1;
+const NAME_TIME: &str = "%Y%m%dT%H%M%SZ";
 
 /// A valid name for a new backup.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,7 +43,15 @@ impl BackupName {
     pub const LATEST: &str = "latest";
 
     pub fn generate(now: Timestamp) -> BackupName {
-        BackupName(format!("{}-{:04x}", now.strftime("%Y%m%dT%H%M%SZ"), u16::from_le_bytes(crate::system::random())))
+        BackupName(format!("{}-{:04x}", now.strftime(NAME_TIME), u16::from_le_bytes(crate::system::random())))
+    }
+
+    /// If `name` was generated, returns the end of the second in which that happened.
+    pub(crate) fn generated_before(name: &str) -> Option<Timestamp> {
+        let (time, _) =
+            name.split_once('-').filter(|(_, nonce)| nonce.len() == 4 && u16::from_str_radix(nonce, 16).is_ok())?;
+        let time = Offset::UTC.to_timestamp(DateTime::strptime(NAME_TIME, time).ok()?).ok()?;
+        Timestamp::from_second(time.as_second() + 1).ok()
     }
 
     pub fn as_str(&self) -> &str {

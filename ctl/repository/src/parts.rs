@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Result;
 use crate::store::Repository;
 
-const PART_BYTES: usize = 8 << 20;
+pub const PART_BYTES: usize = 8 << 20;
 
 /// Describes a completely uploaded stream. The stream counts as committed once this description is stored in another
 /// object. The description also lets a reader detect a truncated stream.

@@ -10,6 +10,8 @@ mod unreadable_tests;
 
 use std::path::Path;
 
+use futures::TryStreamExt;
+use jiff::SignedDuration;
 use quorate_units::counted;
 
 use crate::clock;
@@ -21,6 +23,9 @@ use crate::inventory::{BackupFolder, BackupHealth, Inventory, StoredBackup};
 use crate::manifest::{BackupManifest, MANIFEST};
 use crate::retention::{RetentionPolicy, abandoned};
 use crate::store::Repository;
+
+/// A verification counts as reading a backup back for this long, which covers the rest of the command that made it.
+const FRESH_VERIFICATION: SignedDuration = SignedDuration::from_secs(10);
 
 #[derive(Default, Debug)]
 pub struct PruneOutcome {
@@ -47,7 +52,16 @@ impl Repository {
     ) -> PruneOutcome {
         let (now, mut outcome) = (clock::now(), PruneOutcome::default());
         let mut folders = Vec::new();
-        for backup in self.removable(inventory, history, policy, &mut outcome.failures).await {
+        let mut removable = self.removable(inventory, history, policy, &mut outcome.failures).await;
+        let is_usable = |backup: &&StoredBackup| !backup.health.is_failed() && inventory.is_complete(backup);
+        if !dry_run
+            && !removable.is_empty()
+            && let Err(error) = self.read_back_replacement(inventory.of_history(history).rfind(is_usable)).await
+        {
+            removable.clear();
+            outcome.failures.push(error);
+        }
+        for backup in removable {
             folders.push((&backup.manifest.data.folder, Some(&backup.manifest.name)));
         }
         folders.extend(abandoned(inventory, now).into_iter().map(|folder| (&folder.path, None)));
@@ -73,6 +87,21 @@ impl Repository {
             outcome.failures.push(error);
         }
         outcome
+    }
+
+    /// Reads the backup that takes the place of those about to be removed, unless it has just been verified.
+    async fn read_back_replacement(&self, backup: Option<&StoredBackup>) -> Result<()> {
+        let StoredBackup { manifest, health } = backup.ok_or_else(|| {
+            Corrupt.error("expired backups were kept, because no intact backup replaces them: create a new backup")
+        })?;
+        if health.checked_at().is_some_and(|time| clock::now().duration_since(time).abs() < FRESH_VERIFICATION) {
+            return Ok(());
+        }
+        let read = self.reader(&manifest.data).try_for_each(|_| std::future::ready(Ok(()))).await;
+        self.noting_backup_damage(manifest, read).await.map_err(|error| {
+            error
+                .about(format!("expired backups were kept, because their replacement {} cannot be read", manifest.name))
+        })
     }
 
     /// Applies the retention policy after `backup` was stored or reused. That backup is never removed, because the

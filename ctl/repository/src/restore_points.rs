@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use quorate_archive::{ArchiveError, ArchiveListing, RestoreTarget};
+use quorate_archive::{ArchiveError, ArchiveEvidence, ArchiveName, ArchiveWindow, RestoreTarget, timestamp};
 
 use crate::clock;
 use crate::common_cut::common_cut;
@@ -33,6 +33,10 @@ pub struct RestoreSelector {
     /// Consider only this backup history. Required if the repository has data of unrelated clusters
     #[arg(long)]
     pub history: Option<HistoryId>,
+    /// Consider only this timeline of the log archive. Required if a copy of the cluster's volumes has archived beside
+    /// the original
+    #[arg(long, value_name = "NUMBER", conflicts_with = "backup")]
+    pub timeline: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,15 +48,30 @@ pub enum RestorePoint<'a> {
 #[derive(Clone, Default, Debug)]
 pub struct RestorePoints {
     pub inventory: Inventory,
-    /// The ranges of the log archive, oldest first within each history.
+    /// The listed ranges of the log archive, which a restore tries even if they are damaged, oldest first within each history.
     windows: Vec<HistoryWindow>,
-    pub(crate) listings: BTreeMap<HistoryId, ArchiveListing>,
+    pub(crate) archives: BTreeMap<HistoryId, ArchiveEvidence>,
+    /// Why a part of each archive cannot be read.
+    unreadable: BTreeMap<HistoryId, String>,
+}
+
+impl RestorePoint<'_> {
+    fn history(self) -> HistoryId {
+        match self {
+            RestorePoint::Backup(backup) => backup.manifest.history,
+            RestorePoint::Archive(history, _) => history,
+        }
+    }
 }
 
 impl RestoreSelector {
-    fn target(&self) -> Option<RestoreTarget> {
+    pub(crate) fn target(&self) -> Option<RestoreTarget> {
         let time = self.to_time.map(|time| RestoreTarget::Time(time.as_microsecond().try_into().unwrap_or(0)));
         self.to_revision.map(RestoreTarget::Revision).or(time)
+    }
+
+    fn named_backup(&self) -> Option<&str> {
+        self.backup.as_deref().filter(|name| *name != BackupName::LATEST)
     }
 
     fn is_within(&self, window: &HistoryWindow) -> bool {
@@ -67,10 +86,61 @@ impl RestorePoints {
         let archived = self.windows.iter().map(|w| HistoryEnd {
             history: w.history,
             revision: w.to_revision,
+            since: w.from_time,
             time: w.to_time,
             has_registers: false,
         });
-        self.inventory.ends().into_iter().chain(archived).collect()
+        let mut ends: Vec<_> = self.inventory.ends().into_iter().chain(archived).collect();
+        // Segments outside every window still show that their cluster was alive. They cannot make a history the newest
+        // one to restore if it has nothing else.
+        let last_restorable = ends.iter().map(|end| end.history.incarnation).max();
+        for (&history, archive) in &self.archives {
+            let counts = Some(history.incarnation) < last_restorable || ends.iter().any(|end| end.history == history);
+            ends.extend(ArchiveName::newest(archive.listing.links()).filter(|_| counts).map(|last| {
+                let time = timestamp(last.time_us);
+                HistoryEnd { history, revision: last.revision, since: time, time, has_registers: false }
+            }));
+        }
+        ends
+    }
+
+    fn add_archive(&mut self, history: HistoryId, archive: ArchiveEvidence) {
+        self.windows.extend(windows_of(history, archive.listing.windows()));
+        self.archives.insert(history, archive);
+    }
+
+    /// Fails if two copies of the cluster have written to this history. Its backups may then be of either copy.
+    pub fn ensure_one_writer(&self, history: HistoryId) -> Result<()> {
+        self.archives
+            .get(&history)
+            .and_then(|archive| archive.assess().conflict)
+            .map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    /// Returns warnings about everything that limits the log archive of `only`, or of any history.
+    pub fn archive_warnings(&self, only: Option<HistoryId>) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (history, archive) in self.archives.iter().filter(|(id, _)| only.is_none_or(|only| only == **id)) {
+            let assessment = archive.assess();
+            warnings.extend(self.unreadable.get(history).cloned());
+            warnings.extend(assessment.damaged.last().map(|name| {
+                format!("the log archive of {history} is damaged at {name}; the reported windows leave out what cannot be restored")
+            }));
+            warnings.extend(assessment.obstacle_to_latest().map(|error| {
+                format!("the latest state cannot be restored from the log archive of {history}: {error}")
+            }));
+        }
+        warnings
+    }
+
+    /// Returns the other backups that have exactly the revision or time for which `point` was selected.
+    pub(crate) fn other_copies(&self, point: RestorePoint<'_>, selector: &RestoreSelector) -> Vec<RestorePoint<'_>> {
+        // Without a target, an older backup of the same revision can lack users, leases and registers.
+        let matches = |backup: &&StoredBackup| {
+            selector.target().is_some() && !backup.health.is_failed() && selector.is_within(&backup.window())
+        };
+        let backups = self.inventory.of_history(point.history()).rev().filter(matches).map(RestorePoint::Backup);
+        backups.filter(|other| *other != point).collect()
     }
 
     /// Returns the backup history `chosen`, or the newest history if none is chosen. Returns `None` if the repository
@@ -88,19 +158,19 @@ impl RestorePoints {
 
     /// The ranges of the log archive in which no damage is known, oldest first within each history.
     pub fn intact_windows(&self) -> Vec<HistoryWindow> {
-        self.listings.iter().flat_map(|(history, listing)| windows_of(*history, &listing.intact())).collect()
+        self.archives.iter().flat_map(|(history, archive)| windows_of(*history, archive.assess().windows)).collect()
     }
 
     /// Returns the newest intact restore window of the log archive. If there is none, returns a window that contains
     /// only the newest backup.
     pub fn window(&self, history: HistoryId) -> Option<HistoryWindow> {
         let intact = self.intact_windows().into_iter().rfind(|window| window.history == history);
-        intact.or_else(|| self.inventory.newest(history).ok().map(StoredBackup::window))
+        intact.or_else(|| self.inventory.with_incomplete_failed().newest(history).ok().map(StoredBackup::window))
     }
 
     /// Returns the warnings for restoring a backup. A warning is given if the backup is not verified, or if newer data
     /// was skipped.
-    pub fn warnings(
+    pub(crate) fn warnings(
         &self,
         StoredBackup { manifest, health }: &StoredBackup,
         selector: &RestoreSelector,
@@ -130,28 +200,40 @@ impl RestorePoints {
     }
 
     /// Returns a warning if the log archive has writes after `revision` that are outside every restore window.
-    pub fn stranded_writes(&self, history: HistoryId, revision: i64) -> Option<String> {
+    pub(crate) fn stranded_writes(&self, history: HistoryId, revision: i64) -> Option<String> {
         let reachable = self.archived(history).map_or(revision, |window| window.to_revision.max(revision));
-        let last = self.listings.get(&history)?.last_revision().filter(|last| *last > reachable)?;
+        let last = self.archives.get(&history)?.listing.last_revision().filter(|last| *last > reachable)?;
         Some(format!(
             "the archived writes after revision {reachable}, up to revision {last}, cannot be restored, because a base snapshot or a log segment is missing"
+        ))
+    }
+
+    /// Returns a warning if a history that is later than `restored` has archived writes, but no restore point.
+    pub(crate) fn stranded_history(&self, restored: HistoryId) -> Option<String> {
+        let mut later = self.archives.iter().filter(|(history, _)| history.incarnation > restored.incarnation);
+        let (history, _) =
+            later.rfind(|(id, archive)| archive.listing.last_revision() > Some(1) && self.archived(**id).is_none())?;
+        Some(format!(
+            "the archived writes of the later history {history} cannot be restored, because a base snapshot is missing"
         ))
     }
 
     /// Fails if the log archive has writes that are later than this backup but cannot be restored because of a gap.
     /// Restoring the backup would otherwise lose those writes silently.
     fn ensure_no_gap_hides_writes(&self, manifest: &BackupManifest) -> Result<()> {
-        let has_gap =
-            |listing: &ArchiveListing| matches!(listing.plans(RestoreTarget::Latest), Err(ArchiveError::Gap { .. }));
+        let has_gap = |archive: &ArchiveEvidence| {
+            matches!(archive.assess().plans(RestoreTarget::Latest), Err(ArchiveError::Gap { .. }))
+        };
         match self.stranded_writes(manifest.history, manifest.revision) {
-            Some(why) if self.listings.get(&manifest.history).is_some_and(has_gap) => {
+            Some(why) if self.archives.get(&manifest.history).is_some_and(has_gap) => {
                 Err(LogGap.error(format!("{why}: use --backup latest to restore without those writes")))
             }
             _ => Ok(()),
         }
     }
 
-    pub(crate) fn archived(&self, history: HistoryId) -> Option<HistoryWindow> {
+    /// The newest listed range of the log archive, whether or not it is damaged.
+    pub fn archived(&self, history: HistoryId) -> Option<HistoryWindow> {
         self.windows.iter().rfind(|window| window.history == history).copied()
     }
 
@@ -159,6 +241,7 @@ impl RestorePoints {
         let Some(history) = self.history(selector.history)? else {
             return self.inventory.ensure_readable_since(Timestamp::MIN, None).map(|()| None);
         };
+        self.ensure_one_writer(history)?;
         let backup = self.inventory.newest(history);
         // Prefer a backup from a consistent cut to the log archive, because the archives of clusters that share
         // transactions end at different points.
@@ -190,6 +273,7 @@ impl RestorePoints {
         // Choose the backup history first, which fails if the repository contains unrelated clusters. A cluster must
         // not be chosen merely because its history covers the restore target.
         let newest = self.history(selector.history)?;
+        newest.map(|history| self.ensure_one_writer(history)).transpose()?;
         let backups = self.inventory.backups.iter().filter(|backup| !backup.health.is_failed());
         let backups = backups.map(|backup| (backup.window(), RestorePoint::Backup(backup)));
         let archived = self.windows.iter().map(|window| (*window, RestorePoint::Archive(window.history, target)));
@@ -210,45 +294,71 @@ impl RestorePoints {
     }
 }
 
-fn windows_of(history: HistoryId, listing: &ArchiveListing) -> Vec<HistoryWindow> {
-    listing.windows().into_iter().map(|window| HistoryWindow::of_archive(history, window)).collect()
+fn windows_of(history: HistoryId, windows: Vec<ArchiveWindow>) -> Vec<HistoryWindow> {
+    windows.into_iter().map(|window| HistoryWindow::of_archive(history, window)).collect()
 }
 
 impl Repository {
+    /// Lists the backups and log archives, for a restore.
     pub async fn restore_points(&self) -> Result<RestorePoints> {
-        let mut points = RestorePoints { inventory: self.inventory().await?, ..RestorePoints::default() };
-        for history in self.histories().await? {
-            let listing = self.archive_listing(history).await?;
-            points.windows.extend(windows_of(history, &listing));
-            points.listings.insert(history, listing);
+        self.collect_points(|_| false).await
+    }
+
+    /// Like [`Repository::restore_points`], for a report. It also checks the objects of the log archive of `only`, or of
+    /// all archives, as far as that is possible without replaying them.
+    pub async fn survey(&self, only: Option<HistoryId>) -> Result<RestorePoints> {
+        self.collect_points(|history| only.is_none_or(|only| only == history)).await
+    }
+
+    async fn collect_points(&self, is_surveyed: impl Fn(HistoryId) -> bool) -> Result<RestorePoints> {
+        let histories = self.histories().await?;
+        let mut points = RestorePoints { inventory: self.inventory_of(&histories).await?, ..RestorePoints::default() };
+        for history in histories {
+            if is_surveyed(history) {
+                let (archive, unreadable) = self.archive(history).survey().await?;
+                points.unreadable.extend(Some(history).zip(unreadable.warning(history)));
+                points.add_archive(history, archive);
+            } else {
+                points.add_archive(history, self.archive(history).evidence().await?);
+            }
         }
         Ok(points)
     }
 
-    /// Returns the restore windows of a history's log archive, oldest first.
-    pub(crate) async fn archive_windows(&self, history: HistoryId) -> Result<Vec<HistoryWindow>> {
-        Ok(windows_of(history, &self.archive_listing(history).await?))
+    /// Lists only what `selector` can choose.
+    pub(crate) async fn restore_points_for(&self, selector: &RestoreSelector) -> Result<RestorePoints> {
+        if selector.named_backup().is_some() {
+            return Ok(RestorePoints { inventory: self.inventory().await?, ..RestorePoints::default() });
+        }
+        let (all, mut chosen) = (self.restore_points().await?, RestorePoints::default());
+        let Some(timeline) = selector.timeline else { return Ok(all) };
+        for (history, mut archive) in all.archives {
+            archive.listing.names.retain(|name| name.timeline == timeline);
+            chosen.add_archive(history, archive);
+        }
+        if chosen.windows.is_empty() {
+            let remedy = "copy the number from a warning of `quoratectl backup list`";
+            return Err(BackupNotFound.error(format!("--timeline {timeline} has no base snapshot: {remedy}")));
+        }
+        Ok(chosen)
     }
 
-    pub(crate) async fn archive_listing(&self, history: HistoryId) -> Result<ArchiveListing> {
-        let objects = self.list(&history.log_prefix()).await?;
-        Ok(ArchiveListing::new(objects.iter().map(|object| object.path.as_str())))
+    /// Returns the listed ranges of a history's log archive, oldest first.
+    pub(crate) async fn archive_windows(&self, history: HistoryId) -> Result<Vec<HistoryWindow>> {
+        Ok(windows_of(history, self.archive(history).summary().await?.windows()))
     }
 
     /// Selects the backup or the point in the log archive to restore. If the selector names a backup, a history or a
     /// target, this never fails with `NoBackup`.
     pub async fn select<'a>(&self, points: &'a RestorePoints, selector: &RestoreSelector) -> Result<RestorePoint<'a>> {
-        if let Some(name) = selector.backup.as_deref().filter(|name| *name != BackupName::LATEST) {
+        if let Some(name) = selector.named_backup() {
             return points.inventory.named(name, selector.history).map(RestorePoint::Backup);
         }
         if let Some(target) = selector.target() {
             return points.at(selector, target);
         }
         let Some(point) = points.newest(selector)? else { return Err(self.explain_absence().await) };
-        let history = match point {
-            RestorePoint::Backup(backup) => backup.manifest.history,
-            RestorePoint::Archive(history, _) => history,
-        };
+        let history = point.history();
         let members = self.cut_members(&points.inventory, history).await?;
         let Some(cut) = common_cut(&points.inventory, history, &members)? else { return Ok(point) };
         if selector.backup.is_none() {
@@ -262,7 +372,6 @@ impl Repository {
 mod tests {
     use super::*;
     use crate::BackupHealth;
-    use quorate_archive::{ArchiveWindow, timestamp};
 
     #[test]
     fn a_restore_target_needs_the_history_flag_if_the_repository_holds_unrelated_clusters() {

@@ -78,7 +78,8 @@ impl RetentionPolicy {
             .chain(newest(1, |backup| !backup.health.is_failed() && backup.manifest.has_values()))
             .chain(newest(1, |backup| backup.health.is_verified() && !backup.manifest.cut.is_empty()))
             .chain(newest(1, |backup| backup.health.is_verified() && backup.manifest.registers > 0))
-            .chain(newest(1, |_| true))
+            // A failed backup may be recovered, so it stays for as long as it would if it were intact.
+            .chain(newest(count, |_| true))
             .chain(last_taken(|backup| backup.health.is_verified()))
             .chain(last_taken(|backup| !backup.health.is_failed()))
             .collect();
@@ -170,7 +171,8 @@ mod tests {
             ("vvvv", 0, Some(0), &[0, 1, 2]),
             ("vuuu", 1, None, &[1, 2]),
             ("uuuu", 2, None, &[0, 1]),
-            ("vvff", 2, None, &[2]),
+            ("vvff", 2, None, &[]),
+            ("vvfff", 2, None, &[2]),
             ("vvee", 1, None, &[0, 2]),
             ("ccvv", 1, None, &[0, 2]),
             ("ovoo", 1, None, &[]),
@@ -180,7 +182,7 @@ mod tests {
             ("RRee", 1, None, &[0, 2]),
             ("rRvv", 1, None, &[1, 2]),
             ("cCvv", 1, None, &[1, 2]),
-            ("ffff", 2, None, &[0, 1, 2]),
+            ("ffff", 2, None, &[0, 1]),
             // The last three backups are dated in the future.
             ("vvvvvvvv", 1, Some(1), &[0, 1, 2]),
             ("vvvvvvvv", 1, None, &[0, 1, 2, 3, 5, 6]),

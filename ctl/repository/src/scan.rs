@@ -14,7 +14,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
 use crate::clock::Instant;
-use crate::error::FailureReason::{ColdStorage, Corrupt};
+use crate::error::FailureReason::{ColdStorage, Corrupt, WrongKey};
 use crate::error::Result;
 use crate::history::HistoryId;
 use crate::inventory::{BackupFolder, folders};
@@ -23,7 +23,7 @@ use crate::store::{CONCURRENCY, Repository, StoredObject};
 /// The maximum number of parts newer than their manifest that a scan reads. In a copied repository, every part can be
 /// newer.
 const REWRITTEN_PARTS_READ_MAX: usize = 2;
-/// An unreadable backup can become readable without a change in the listing, so it is read again after this time.
+/// An unusable backup can become usable without a change in the listing, so it is read again after this time.
 const UNREADABLE_RETRY: Duration = Duration::from_hours(1);
 
 /// The state of a backup. The variant names are part of the JSON output.
@@ -51,7 +51,7 @@ impl BackupScanner {
         history: HistoryId,
         objects: &[StoredObject],
     ) -> Result<BTreeMap<String, BackupState>> {
-        let mut uploads: Vec<_> = folders(history, objects).into_iter().filter(|f| f.manifest().is_some()).collect();
+        let mut uploads = folders(history, objects);
         // If several uploads have the same name, report the upload with the best verification result, because a restore
         // would select it. That upload sorts last.
         uploads.sort_by_key(|upload| (upload.health.is_verified(), !upload.health.is_failed()));
@@ -59,21 +59,21 @@ impl BackupScanner {
         let examined = stream::iter(uploads).map(|upload| async move {
             let cached = known.get(&upload.path).filter(|(objects, state, read_at)| {
                 *objects == upload.objects
-                    && state
-                        .as_ref()
-                        .err()
-                        .is_none_or(|error| error.is_unreadable_object() && read_at.elapsed() < UNREADABLE_RETRY)
+                    && match state {
+                        Ok(BackupState::Intact) => true,
+                        // A denial or an outage can end at any moment.
+                        Err(error) if !matches!(error.reason, ColdStorage | WrongKey) => false,
+                        _ => read_at.elapsed() < UNREADABLE_RETRY,
+                    }
             });
             let (state, read_at) = match cached {
                 Some((_, state, read_at)) => (state.clone(), *read_at),
-                None => match repository.examine(&upload).await {
-                    Err(error) => (Err(repository.isolate(error).await?), Instant::now()),
-                    state => (state, Instant::now()),
-                },
+                None => (repository.isolate(|| repository.examine(&upload)).await?, Instant::now()),
             };
             Result::<_>::Ok((upload, state, read_at))
         });
-        let examined: Vec<_> = examined.buffered(CONCURRENCY).try_collect().await?;
+        let mut examined: Vec<_> = examined.buffered(CONCURRENCY).try_collect().await?;
+        examined.retain(|(_, state, _)| *state != Ok(BackupState::Missing));
         let errors: Vec<_> = examined.iter().filter_map(|(_, state, _)| state.as_ref().err()).collect();
         if let Some(error) = errors.iter().find(|error| errors.len() == examined.len() && error.reason != ColdStorage) {
             return Err((*error).clone());
@@ -87,10 +87,10 @@ impl BackupScanner {
 }
 
 impl Repository {
-    /// Returns the states of the backups in `names`, in the same order. This takes one listing, and one read of each
+    /// Returns the states of the backups in `names`, in the same order. This takes two listings, and one read of each
     /// manifest.
     pub async fn scan_backups(&self, history: HistoryId, names: &[&str]) -> Result<Vec<BackupState>> {
-        let mut objects = self.list(&history.backups_prefix()).await?;
+        let mut objects = self.list_confirmed(&history.backups_prefix()).await?;
         objects.retain(|object| object.path.split('/').nth(2).is_some_and(|name| names.contains(&name)));
         let states = BackupScanner::default().scan(self, history, &objects).await?;
         Ok(names.iter().map(|name| states.get(*name).copied().unwrap_or(BackupState::Missing)).collect())
@@ -98,14 +98,15 @@ impl Repository {
 
     async fn examine(&self, upload: &BackupFolder) -> Result<BackupState> {
         let checked = async {
-            if upload.health.is_failed() || !upload.has_all_parts(&self.manifest(upload).await?) {
+            let Some(manifest) = self.find_manifest(upload).await? else { return Ok(BackupState::Missing) };
+            if upload.health.is_failed() || !upload.is_complete(&manifest) {
                 return Ok(BackupState::Damaged);
             }
             let committed = upload.manifest().map(|manifest| manifest.modified);
             let mut rewritten: Vec<_> = upload.parts().filter(|part| Some(part.modified) > committed).collect();
             rewritten.sort_by_key(|part| part.modified);
             for part in rewritten.iter().rev().take(REWRITTEN_PARTS_READ_MAX) {
-                self.get(&part.path).await?;
+                self.noting_backup_damage(&manifest, self.get(&part.path).await).await?;
             }
             Result::<_>::Ok(BackupState::Intact)
         };

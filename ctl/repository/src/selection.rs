@@ -18,6 +18,8 @@ pub(crate) struct HistoryEnd {
     pub history: HistoryId,
     /// [`UNKNOWN_REVISION`] for a backup that cannot be read.
     pub revision: i64,
+    /// The start of the restore window, or else `time`.
+    pub since: Timestamp,
     pub time: Timestamp,
     /// Whether the cluster had any quorum registers. This is tracked separately because register writes do not raise
     /// the revision.
@@ -45,18 +47,30 @@ impl HistoryEnd {
 }
 
 /// Returns the most recently active backup history. Fails unless it descends from every other history that contains
-/// data.
+/// data, and began after they ended.
 pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
     // If a cluster loses its data and is recreated empty, backups of the empty cluster must not take precedence over
     // those of the original.
     let is_written = |end: &HistoryEnd| end.revision > 1 || end.revision == UNKNOWN_REVISION || end.has_registers;
     let Some(newest) = ends.iter().max_by_key(|end| (is_written(end), end.time)) else { return Ok(None) };
     match ends.iter().find(|other| is_written(other) && !newest.continues(other)) {
-        None => Ok(Some(newest.history)),
+        None => ensure_began_last(newest, ends.iter().filter(|end| is_written(end))).map(|()| Some(newest.history)),
         Some(other) => Err(AmbiguousHistory.error(format!(
             "the repository has data of different clusters, in {newest} and {other}: choose with --history or --backup"
         ))),
     }
+}
+
+/// Fails if `newest` was restored while an earlier history was still alive. It may then be a rehearsal.
+fn ensure_began_last<'a>(newest: &HistoryEnd, ends: impl Iterator<Item = &'a HistoryEnd> + Clone) -> Result<()> {
+    let first_point = ends.clone().filter(|end| end.history == newest.history).map(|end| end.since).min();
+    let earlier = ends.filter(|end| newest.history.incarnation > end.history.incarnation.max(1));
+    let alive = earlier.filter(|end| newest.history.ran_beside(end.history, end.time, first_point));
+    alive.max_by_key(|end| end.time).map_or(Ok(()), |original| {
+        Err(AmbiguousHistory.error(format!(
+            "{newest} is a restored copy that ran at the same time as {original}: choose with --history or --backup, and give each copy its own prefix"
+        )))
+    })
 }
 
 /// Fails if the cluster's volumes appear to have been rolled back. After a rollback, the state with the highest
@@ -85,6 +99,7 @@ impl Inventory {
         let readable = self.backups.iter().map(|StoredBackup { manifest, .. }| HistoryEnd {
             history: manifest.history,
             revision: manifest.revision,
+            since: manifest.created_at,
             time: manifest.created_at,
             has_registers: manifest.registers > 0,
         });
@@ -94,6 +109,7 @@ impl Inventory {
         let hidden = hidden.map(|(folder, _)| HistoryEnd {
             history: folder.history,
             revision: UNKNOWN_REVISION,
+            since: folder.stored_at(),
             time: folder.stored_at(),
             has_registers: false,
         });
@@ -138,7 +154,9 @@ impl Inventory {
     pub fn named(&self, name: &str, history: Option<HistoryId>) -> Result<&StoredBackup> {
         let matches = |other: &str, id| other == name && history.is_none_or(|history| history == id);
         let found = self.backups.iter().filter(|backup| matches(&backup.manifest.name, backup.manifest.history));
-        let Some(best) = found.clone().max_by_key(|backup| (backup.health.is_verified(), !backup.health.is_failed()))
+        let Some(best) = found
+            .clone()
+            .max_by_key(|backup| (self.is_complete(backup), backup.health.is_verified(), !backup.health.is_failed()))
         else {
             return Err(match self.unreadable.iter().find(|(folder, _)| matches(&folder.name, folder.history)) {
                 Some((_, error)) => error.clone(),
@@ -169,7 +187,7 @@ mod tests {
         let backup = StoredBackup { manifest, health: crate::BackupHealth::Unverified };
         for (revision, second, is_certain) in [(40, 3_600, false), (40, 5, true), (50, 3_600, true), (1, 3_600, true)] {
             let time = Timestamp::from_second(second).unwrap();
-            let end = HistoryEnd { history: HistoryId::default(), revision, time, has_registers: false };
+            let end = HistoryEnd { history: HistoryId::default(), revision, since: time, time, has_registers: false };
             let checked = ensure_not_rolled_back("the backup", backup.window(), &[end]);
             assert_eq!(checked.is_ok(), is_certain, "{revision} {second}");
         }
@@ -201,6 +219,7 @@ mod tests {
             let end = |(second, (dataset_id, incarnation, revision))| HistoryEnd {
                 history: HistoryId { dataset_id, incarnation, cluster_id: incarnation },
                 revision,
+                since: Timestamp::from_second(second).unwrap(),
                 time: Timestamp::from_second(second).unwrap(),
                 has_registers: false,
             };

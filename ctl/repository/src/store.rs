@@ -55,6 +55,9 @@ pub struct Repository {
     timeout: Duration,
     /// Whether failed requests are retried. Operations on a directory are not.
     retries: bool,
+    pub(crate) records_damage: bool,
+    /// The number of names that are processed together, on which the size of a summarized listing depends.
+    pub(crate) page_size: usize,
 }
 
 /// The clients that only some kinds of storage have, and what this process has learned about the storage.
@@ -67,7 +70,6 @@ pub(crate) struct StorageExtras {
     pub needs_checksums: AtomicBool,
     /// Whether a read has failed before decryption was attempted, so that the object's encryption key is unknown.
     pub has_failed_reads: AtomicBool,
-    pub failed_reads: reads::FailedReads,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -96,11 +98,25 @@ impl Repository {
             keys: Arc::new(keys),
             timeout,
             retries: false,
+            records_damage: true,
+            page_size: LISTING_PAGE,
         }
     }
 
     pub(crate) fn with_extras(self, extras: StorageExtras) -> Repository {
         Repository { retries: self.directory.is_none(), extras: Arc::new(extras), ..self }
+    }
+
+    /// Returns this repository for a reader that must not write, and therefore does not record the damage that it finds.
+    #[must_use]
+    pub fn without_recording_damage(self) -> Repository {
+        Repository { records_damage: false, ..self }
+    }
+
+    /// Lets a test exercise the handling of large archives with a small one.
+    #[must_use]
+    pub fn with_page_size(self, page_size: usize) -> Repository {
+        Repository { page_size, ..self }
     }
 
     pub(crate) fn with_prefix(self, prefix: String) -> Repository {

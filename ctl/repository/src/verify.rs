@@ -10,7 +10,6 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jiff::Timestamp;
 use quorate_backup::{BackupExtension, BackupFile, KeyHash};
 use quorate_datadir::survivor::Survivor;
 use quorate_state::RestoreRefusal;
@@ -22,10 +21,8 @@ use crate::backups::check_file;
 use crate::clock;
 use crate::error::FailureReason::{Corrupt, InvalidConfiguration, VerificationFailed};
 use crate::error::Result;
-use crate::history::HistoryId;
-use crate::inventory::{BackupHealth, StoredBackup};
+use crate::inventory::{BackupFolder, BackupHealth, StoredBackup};
 use crate::manifest::BackupManifest;
-use crate::restore_points::RestorePoints;
 use crate::scratch::Scratch;
 use crate::store::Repository;
 
@@ -70,35 +67,19 @@ impl Verifier {
     ) -> Result<()> {
         let checked = self.check(repository, &backup.manifest, progress).await;
         let checked = checked.map_err(|error| error.about(format!("cannot verify backup {}", backup.manifest.name)));
-        // Give the new result a later time than the previous result, even if that result was written by a machine whose
-        // clock was ahead.
-        let previous = backup.health.checked_at().unwrap_or_default().as_millisecond();
-        let now =
-            Timestamp::from_millisecond(clock::now().as_millisecond().max(previous + 1)).unwrap_or(Timestamp::MAX);
+        if checked.as_ref().is_err_and(|error| error.reason != Corrupt) {
+            return checked;
+        }
+        let listed = repository.backup_folder(&backup.manifest).await.unwrap_or_default();
+        let now = listed.unwrap_or(BackupFolder { health: backup.health, ..Default::default() }).next_record_time();
         let (health, detail) = match &checked {
             Ok(()) => (BackupHealth::Verified(now), Bytes::new()),
-            Err(error) if error.reason == Corrupt => (BackupHealth::Failed(now), error.message.clone().into()),
-            Err(_) => return checked,
+            Err(error) => (BackupHealth::Failed(now), error.message.clone().into()),
         };
         backup.health = health;
         let recorded = repository.put(&format!("{}/{}", backup.manifest.data.folder, health.marker()), detail).await;
         checked.map_err(|error| VerificationFailed.error(error.message))?;
         recorded.map_err(|error| error.about("the backup passed verification, but the result cannot be recorded"))
-    }
-
-    /// Replays the log archive, if there is one, from its newest usable base to its end.
-    pub async fn verify_archive(
-        &self,
-        repository: &Repository,
-        points: &RestorePoints,
-        history: HistoryId,
-    ) -> Result<()> {
-        if points.archived(history).is_none() {
-            return Ok(());
-        }
-        let scratch = Scratch::create(&self.scratch_dir)?;
-        let replayed = repository.check_replay(history, &scratch.join("backup.db")).await;
-        replayed.map_err(|error| error.about("the backup is verified, but the log archive cannot be replayed"))
     }
 
     async fn check(

@@ -9,7 +9,10 @@ use quorate_backup::Contents;
 use quorate_client::{Connection, Reason};
 use quorate_process::note;
 use quorate_repository::FailureReason::{self, AccessDenied, ClusterUnavailable, InvalidConfiguration};
-use quorate_repository::{BackupManifest, BackupName, RestoreSelector, RetentionPolicy, Scratch, Verifier};
+use quorate_repository::{
+    ArchiveVerification, BackupManifest, BackupName, HistoryId, ReplayScope, Repository, RestorePoints,
+    RestoreSelector, RetentionPolicy, Scratch, Verifier,
+};
 use quorate_restore::{SnapshotRefused, save_with_progress};
 
 use super::job::{BackupJobArgs, progress};
@@ -53,7 +56,10 @@ impl CreateBackupArgs {
         let history = manifest.history;
         // Remove abandoned uploads first, because they may occupy the space that this backup needs.
         let cleaned = repository.prune(&inventory, history, RetentionPolicy::default(), false).await;
-        let existing = inventory.named(name.as_str(), Some(history)).ok().filter(|backup| !backup.health.is_failed());
+        let existing = inventory
+            .named(name.as_str(), Some(history))
+            .ok()
+            .filter(|backup| !backup.health.is_failed() && inventory.is_complete(backup));
         let mut warnings = Vec::new();
         let mut backup = match existing {
             Some(backup) => backup.clone(),
@@ -76,29 +82,51 @@ impl CreateBackupArgs {
                 old.manifest.created_at
             )
         }));
-        match repository.restore_points().await {
-            Ok(mut points) => {
-                let mut pruned = repository.prune_after(&backup, &points.inventory, self.retention).await;
-                pruned.leftovers += cleaned.leftovers;
-                report.add_pruned(&pruned, "removed");
-                let unreadable = repository.exclude_unreadable(&mut points, Some(history)).await;
-                report.add_history(&points, history);
-                report.window = report.window.filter(|_| unreadable.is_ok());
-                report.warnings.extend(unreadable.unwrap_or_else(|error| vec![error.message]));
-                if let Some(verifier) = &verifier
-                    && let Err(error) = verifier.verify_archive(&repository, &points, history).await
-                {
-                    report.window = None;
-                    report.warnings.insert(0, error.message);
+        match repository.survey(Some(history)).await {
+            Ok(points) => {
+                match points.ensure_one_writer(history) {
+                    Ok(()) => {
+                        let mut pruned = repository.prune_after(&backup, &points.inventory, self.retention).await;
+                        pruned.leftovers += cleaned.leftovers;
+                        report.add_pruned(&pruned, "removed");
+                    }
+                    Err(error) => report.warnings.push(format!("retention was not applied: {error}")),
                 }
-                let refusal = repository.select(&points, &RestoreSelector::default()).await.err();
-                report
-                    .warnings
-                    .extend(refusal.map(|error| format!("a restore cannot select a backup automatically: {error}")));
+                self.report_history(&repository, points, history, &mut report).await;
             }
             Err(error) => report.warnings.push(format!("retention was not applied: {error}")),
         }
         Ok(report)
+    }
+
+    /// Adds what else can be restored, after replaying the latest state of the log archive.
+    async fn report_history(
+        &self,
+        repository: &Repository,
+        mut points: RestorePoints,
+        history: HistoryId,
+        report: &mut CommandReport,
+    ) {
+        let verified = if self.no_verify {
+            Ok(ArchiveVerification::default())
+        } else {
+            repository.verify_archive(&mut points, history, ReplayScope::LatestState).await
+        };
+        report.add_history(&points, history);
+        match verified {
+            Ok(verified) => {
+                report.add_verified_window(verified.window);
+                report.warnings.extend(verified.warnings.into_iter().chain(points.archive_warnings(Some(history))));
+            }
+            Err(error) => {
+                report.window = None;
+                report
+                    .warnings
+                    .insert(0, format!("the backup is verified, but the log archive cannot be replayed: {error}"));
+            }
+        }
+        let refusal = repository.select(&points, &RestoreSelector::default()).await.err();
+        report.warnings.extend(refusal.map(|error| format!("a restore cannot select a backup automatically: {error}")));
     }
 }
 

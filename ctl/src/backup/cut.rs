@@ -10,7 +10,7 @@ use quorate_archiver::{CutCluster, save_cut};
 use quorate_backup::Contents;
 use quorate_client::decode_text;
 use quorate_process::note;
-use quorate_repository::FailureReason::{ClusterUnavailable, InvalidConfiguration, LogDiverged, LogGap};
+use quorate_repository::FailureReason::{ClusterUnavailable, InvalidConfiguration, LogGap};
 use quorate_repository::{BackupManifest, BackupName, Repository, RetentionPolicy, Scratch, StoredBackup, Verifier};
 use quorate_units::counted;
 

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use quorate_backup::BackupFile;
 use quorate_process::note;
 use quorate_repository::FailureReason::{InvalidConfiguration, NoBackup};
-use quorate_repository::{RepositoryError, RestorePoint, RestoreSelector, Scratch};
+use quorate_repository::{FetchProgress, RepositoryError, RestoreSelector, Scratch};
 use quorate_restore::{RestoreOptions, restore};
 use quorate_state::transaction::prepared_transactions;
 use quorate_units::{counted, counted_as};
@@ -119,53 +119,26 @@ async fn download(
     selector: &RestoreSelector,
     path: &Path,
 ) -> Result<CommandReport, RepositoryError> {
-    let repository = job.repository.open()?;
-    let points = repository.restore_points().await?;
-    let mut report = match repository.select(&points, selector).await? {
-        RestorePoint::Backup(backup) => {
-            let manifest = &backup.manifest;
-            repository.download(manifest, path, progress("downloading")).await?;
-            let mut report = CommandReport::of_backup(backup);
-            report.warnings.extend(points.warnings(backup, selector));
-            CommandReport {
-                text: format!("backup {}", manifest.name),
-                history: Some(manifest.history),
-                revision: Some(manifest.revision),
-                time: Some(manifest.created_at),
-                keys: Some(manifest.keys),
-                empty: Some(manifest.empty),
-                ..report
-            }
-        }
-        RestorePoint::Archive(history, target) => {
-            note("replaying the log archive");
-            // Use the registers of the last backup only when restoring the latest state. A backup can include register
-            // writes made after it started, which a restore to a specific revision or time must exclude.
-            let is_latest = selector.to_revision.is_none() && selector.to_time.is_none();
-            let last_backup = points.inventory.newest(history).ok().filter(|_| is_latest).map(|last| &last.manifest);
-            let replayed = repository.replay(history, target, last_backup, path).await?;
-            CommandReport {
-                text: "the log archive".to_owned(),
-                history: Some(history),
-                revision: Some(replayed.contents.revision),
-                time: jiff::Timestamp::from_microsecond(replayed.time_us.cast_signed()).ok(),
-                keys: Some(replayed.contents.keys),
-                empty: Some(replayed.contents.is_empty),
-                warnings: replayed.contents.warnings,
-                ..CommandReport::default()
-            }
-        }
+    let mut downloading = progress("downloading");
+    let show = |progress| match progress {
+        FetchProgress::Downloading { done, total } => downloading(done, total),
+        FetchProgress::Replaying => note("replaying the log archive"),
     };
-    report.warnings.extend(points.inventory.warnings());
-    if let Some((0, revision @ 2..)) = report.keys.zip(report.revision) {
-        report.warnings.push(format!("the cluster had no keys at revision {revision}"));
-    }
-    if selector.to_revision.is_none()
-        && selector.to_time.is_none()
-        && let Some((history, revision)) = report.history.zip(report.revision)
-    {
-        report.warnings.extend(points.stranded_writes(history, revision));
-    }
+    let state = job.repository.open()?.fetch(selector, path, show).await?;
+    let mut report = CommandReport {
+        text: state
+            .backup
+            .as_ref()
+            .map_or("the log archive".to_owned(), |backup| format!("backup {}", backup.manifest.name)),
+        backup: state.backup.as_ref().map(Into::into),
+        history: Some(state.history),
+        revision: Some(state.revision),
+        time: Some(state.time),
+        keys: Some(state.keys),
+        empty: Some(state.is_empty),
+        warnings: state.warnings,
+        ..CommandReport::default()
+    };
     let file = BackupFile::open(path, true).ok();
     if let Some((revision, file)) = selector.to_revision.zip(file.as_ref())
         && !prepared_transactions(&file.extension().transactions).is_empty()

@@ -2,8 +2,10 @@
 
 use anyhow::{Context, Result};
 use quorate_process::size;
+use quorate_repository::FailureReason::BackupNotFound;
 use quorate_repository::{
-    BackupName, HistoryId, HistoryWindow, Repository, RepositoryOptions, RetentionPolicy, StoredBackup, Verifier,
+    BackupName, HistoryId, HistoryWindow, ReplayScope, Repository, RestorePoints, RetentionPolicy, StoredBackup,
+    Verifier,
 };
 use quorate_units::counted;
 
@@ -22,7 +24,7 @@ pub struct ListBackupsArgs {
 
 #[derive(clap::Args, Debug)]
 pub struct VerifyBackupArgs {
-    /// The backup to verify
+    /// The backup to verify. The log archive is verified only with the default
     #[arg(long, value_name = "NAME", default_value = BackupName::LATEST)]
     backup: String,
     /// Consider only this history
@@ -49,11 +51,15 @@ pub struct PruneBackupsArgs {
 #[derive(clap::Args, Debug)]
 pub struct DeleteBackupArgs {
     /// The backup to remove
-    #[arg(long, value_name = "NAME", required_unless_present = "all")]
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["all", "timeline"])]
     backup: Option<BackupName>,
     /// Remove all backups and the log archive of --history
     #[arg(long, requires = "history", conflicts_with = "backup")]
     all: bool,
+    /// Remove this timeline from the log archive of --history. It holds the only archived copy of its writes, so this
+    /// needs --force
+    #[arg(long, value_name = "NUMBER", requires_all = ["history", "force"], conflicts_with_all = ["backup", "all"])]
+    timeline: Option<u64>,
     /// Consider only this history
     #[arg(long)]
     history: Option<HistoryId>,
@@ -67,15 +73,14 @@ pub struct DeleteBackupArgs {
 
 impl ListBackupsArgs {
     pub async fn list(&self) -> Result<CommandReport> {
-        list_repository(&self.job.repository, self.history).await
+        list_repository(&self.job.repository.open()?, self.history).await
     }
 }
 
 /// Lists the backups and restorable windows of the selected history, or of all histories.
-pub(crate) async fn list_repository(options: &RepositoryOptions, selected: Option<HistoryId>) -> Result<CommandReport> {
-    let (repository, mut report) = (options.open()?, CommandReport::default());
-    let mut points = repository.restore_points().await?;
-    report.warnings = repository.exclude_unreadable(&mut points, selected).await?;
+pub(crate) async fn list_repository(repository: &Repository, selected: Option<HistoryId>) -> Result<CommandReport> {
+    let points = repository.survey(selected).await?;
+    let mut report = CommandReport { warnings: points.archive_warnings(selected), ..CommandReport::default() };
     match points.history(selected) {
         Ok(Some(history)) => report.add_history(&points, history),
         Err(error) if selected.is_some() => return Err(error.into()),
@@ -126,43 +131,72 @@ fn table(backups: &[ReportedBackup]) -> String {
 impl VerifyBackupArgs {
     pub async fn verify(&self) -> Result<CommandReport> {
         quorate_process::lower_thread_priority();
-        let (repository, verifier) = (self.job.repository.open()?, Verifier::new(self.job.scratch_dir())?);
-        let points = repository.restore_points().await?;
-        let mut backup = if self.backup == BackupName::LATEST {
-            let Some(history) = points.history(self.history)? else {
-                return Err(repository.explain_absence().await.into());
-            };
-            // Choose the newest backup even if it has failed an earlier verification. A restore would skip such a
-            // backup.
-            let newest = points
-                .inventory
-                .of_history(history)
-                .next_back()
-                .map_or_else(|| points.inventory.newest(history), Ok)?;
-            points.inventory.ensure_readable_since(newest.manifest.created_at, self.history)?;
-            newest.clone()
-        } else {
-            points.inventory.named(&self.backup, self.history)?.clone()
+        let (repository, mut report) = (self.job.repository.open()?, CommandReport::default());
+        let is_named = self.backup != BackupName::LATEST;
+        // A replay finds everything that a survey would.
+        let mut points =
+            if is_named { repository.survey(self.history).await } else { repository.restore_points().await }?;
+        let Some((history, backup)) = self.choose(&points)? else {
+            return Err(repository.explain_absence().await.into());
         };
-        verifier.verify(&repository, &mut backup, progress("verifying")).await?;
-        if self.backup == BackupName::LATEST {
-            verifier.verify_archive(&repository, &points, backup.manifest.history).await?;
+        let mut failure = None;
+        if let Some(mut backup) = backup {
+            failure = Verifier::new(self.job.scratch_dir())?
+                .verify(&repository, &mut backup, progress("verifying"))
+                .await
+                .err();
+            report = CommandReport::of_backup(&backup);
         }
-        let mut report = CommandReport::of_backup(&backup);
-        let (mut points, history) = (repository.restore_points().await?, backup.manifest.history);
-        report.warnings.extend(repository.exclude_unreadable(&mut points, Some(history)).await?);
+        if !is_named {
+            // Replay the archive even if the backup has failed, because the archive is then needed most.
+            let verified = repository.verify_archive(&mut points, history, ReplayScope::Everything).await;
+            let verified = verified
+                .map_err(|error| failure.clone().unwrap_or(error.about("the log archive cannot be replayed")))?;
+            failure = failure.or(verified.new_damage.map(|error| error.about("the log archive is damaged")));
+            report.add_verified_window(verified.window);
+            report.warnings.extend(verified.warnings);
+        } else if points.archived(history).is_some() {
+            report.add_line("log archive: not verified, because a backup was named");
+        }
+        if let Some(error) = failure {
+            return Err(error.into());
+        }
+        points.inventory = repository.inventory().await?;
+        report.warnings.extend(points.archive_warnings(Some(history)));
         report.add_history(&points, history);
         Ok(report)
+    }
+
+    /// Returns the history to verify, and its backup unless it has only a log archive.
+    fn choose(&self, points: &RestorePoints) -> Result<Option<(HistoryId, Option<StoredBackup>)>> {
+        if self.backup != BackupName::LATEST {
+            let backup = points.inventory.named(&self.backup, self.history)?;
+            return Ok(Some((backup.manifest.history, Some(backup.clone()))));
+        }
+        let Some(history) = points.history(self.history)? else { return Ok(None) };
+        // Choose the newest backup even if it has failed an earlier verification. A restore would skip such a backup.
+        let newest =
+            match points.inventory.of_history(history).next_back().map_or_else(|| points.inventory.newest(history), Ok)
+            {
+                Err(error) if error.reason == BackupNotFound && points.archived(history).is_some() => {
+                    return Ok(Some((history, None)));
+                }
+                newest => newest?,
+            };
+        points.inventory.ensure_readable_since(newest.manifest.created_at, self.history)?;
+        Ok(Some((history, Some(newest.clone()))))
     }
 }
 
 impl PruneBackupsArgs {
     pub async fn prune(&self) -> Result<CommandReport> {
         let repository = self.job.repository.open()?;
-        let (mut points, mut report) = (repository.restore_points().await?, CommandReport::default());
+        let repository = if self.dry_run { repository.without_recording_damage() } else { repository };
+        let (points, mut report) = (repository.survey(self.history).await?, CommandReport::default());
         repository.check_key(&points.inventory).await?;
         let history = points.history(self.history)?.unwrap_or_default();
-        report.warnings = repository.exclude_unreadable(&mut points, Some(history)).await?;
+        points.ensure_one_writer(history)?;
+        report.warnings = points.archive_warnings(Some(history));
         let pruned = repository.prune(&points.inventory, history, self.retention, self.dry_run).await;
         report.add_pruned(&pruned, if self.dry_run { "would remove" } else { "removed" });
         report.add_history(&points, history);
@@ -189,6 +223,10 @@ impl DeleteBackupArgs {
         let (folders, subject, absent) = if let Some(name) = self.backup.as_ref().map(BackupName::as_str) {
             let folders = repository.delete_backup(name, self.history, self.force).await?;
             (folders, name.to_owned(), format!("there is no backup named {name}"))
+        } else if let Some((history, timeline)) = self.history.zip(self.timeline) {
+            let found = repository.archive(history).delete_timeline(timeline).await?;
+            let text = format!("{} timeline {timeline}", if found { "removed" } else { "there is no" });
+            return Ok(CommandReport { text, found: Some(found), ..CommandReport::default() });
         } else {
             let history = self.history.context("--all requires --history")?;
             let folder = repository.delete_history(history, self.force).await?.then(|| history.to_string());

@@ -27,7 +27,7 @@ pub enum BackupCommand {
     Archive(archive::ArchiveLogArgs),
     /// List the backups and restorable windows of a repository
     List(manage::ListBackupsArgs),
-    /// Verify a backup in a repository by restoring it into a scratch member
+    /// Verify a backup by restoring it into a scratch member, and the log archive by replaying it
     Verify(manage::VerifyBackupArgs),
     /// Find out whether backups are still complete, without downloading them
     Scan(scan::ScanBackupsArgs),

@@ -30,6 +30,8 @@ pub struct CommandReport {
     pub backups: Option<Vec<ReportedBackup>>,
     pub last_verified: Option<ReportedBackup>,
     pub window: Option<HistoryWindow>,
+    /// The part of the log archive that this command has read and replayed.
+    pub verified_window: Option<HistoryWindow>,
     pub windows: Option<Vec<HistoryWindow>>,
     /// The states of the backups, in the order of the command's arguments. The names are omitted so that more than a
     /// hundred states fit in a termination message.
@@ -114,6 +116,13 @@ impl CommandReport {
         self.last_verified = points.inventory.last_verified(history).map(Into::into);
         self.window = points.window(history);
         self.warnings.extend(points.inventory.warnings());
+    }
+
+    pub fn add_verified_window(&mut self, window: Option<HistoryWindow>) {
+        self.verified_window = window;
+        if let Some(HistoryWindow { from_revision, to_revision, .. }) = window {
+            self.add_line(&format!("log archive: revisions {from_revision} to {to_revision}, verified"));
+        }
     }
 
     /// Adds the result of pruning to the report. `verb` begins each line, and distinguishes a dry run from a real run.

@@ -78,7 +78,8 @@ impl EndpointSource {
 
     async fn backups(&self) -> Result<Value, String> {
         let Some(repository) = &self.repository else { return Ok(json!({})) };
-        let report = list_repository(repository, None).await.map_err(|error| format!("{error:#}"))?;
+        let repository = repository.open().map_err(|error| error.message)?.without_recording_damage();
+        let report = list_repository(&repository, None).await.map_err(|error| format!("{error:#}"))?;
         match report.failure {
             Some(failure) => Err(failure.message),
             None => Ok(json!({"backups": report.backups, "windows": report.windows, "warnings": report.warnings})),

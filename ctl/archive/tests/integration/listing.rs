@@ -1,5 +1,5 @@
 use quorate_archive::RestoreTarget::{Latest, Revision, Time};
-use quorate_archive::{ArchiveError, ArchiveListing, ArchiveName, ArchiveObjectKind, RestoreTarget};
+use quorate_archive::{ArchiveError, ArchiveEvidence, ArchiveListing, ArchiveName, ArchiveObjectKind, RestoreTarget};
 
 const HOUR: u64 = 3_600_000_000;
 
@@ -20,7 +20,13 @@ fn segment(after: u64, last: u64) -> ArchiveName {
 
 fn listing(names: &[ArchiveName]) -> ArchiveListing {
     let paths: Vec<_> = names.iter().flat_map(|name| [format!("h/log/{name}"), format!("{name}#1")]).collect();
-    ArchiveListing::new(paths.iter().map(String::as_str).chain([".DS_Store", ""]))
+    ArchiveListing {
+        names: paths.iter().map(String::as_str).chain([".DS_Store", ""]).filter_map(ArchiveName::parse).collect(),
+    }
+}
+
+fn expired(listing: &ArchiveListing, keep_us: u64) -> Vec<ArchiveName> {
+    listing.expiry(keep_us, &listing.intact()).expired
 }
 
 fn bases(listing: &ArchiveListing, target: RestoreTarget) -> Result<Vec<u64>, ArchiveError> {
@@ -55,7 +61,7 @@ fn a_log_gap_ends_the_restore_window_and_the_next_base_snapshot_starts_a_new_one
 #[test]
 fn a_range_that_failed_replay_is_omitted_from_the_windows_until_the_failure_record_expires() {
     let whole = [base(2), segment(2, 5), base(5), segment(5, 7), segment(7, 9)];
-    let failure = listing(&whole).current_plan(1).unwrap().failure();
+    let failure = ArchiveName::failure(5, segment(7, 9));
     let mut listing = listing(&[&whole[..], &[failure, segment(9, 12)][..]].concat());
     let reported = |listing: &ArchiveListing| {
         Vec::from_iter(listing.intact().windows().iter().map(|w| (w.from_revision, w.to_revision)))
@@ -65,15 +71,15 @@ fn a_range_that_failed_replay_is_omitted_from_the_windows_until_the_failure_reco
     assert!(listing.has_failed_since(9 * HOUR) && !listing.has_failed_since(10 * HOUR));
     listing.names.insert(base(11));
     assert_eq!(reported(&listing), [(2, 5), (11, 12)]);
-    assert_eq!([2, 1].map(|hours| listing.expired(hours * HOUR).contains(&failure)), [false, true]);
+    assert_eq!([2, 1].map(|hours| expired(&listing, hours * HOUR).contains(&failure)), [false, true]);
 }
 
 #[test]
 fn a_damaged_base_snapshot_does_not_cause_the_previous_base_to_expire() {
     let mut listing = listing(&[base(2), segment(2, 5), base(5), segment(5, 9)]);
-    assert!(listing.expired(HOUR).contains(&base(2)));
+    assert!(expired(&listing, HOUR).contains(&base(2)));
     listing.names.insert(ArchiveName { kind: ArchiveObjectKind::Failure { base: 5 }, ..base(5) });
-    assert_eq!(listing.expired(HOUR), []);
+    assert_eq!(expired(&listing, HOUR), []);
 }
 
 #[test]
@@ -81,7 +87,7 @@ fn interrupted_pruning_keeps_every_restore_point_in_the_retention_period() {
     let mut names: Vec<_> = (1..10).map(|step| segment(3 * step, 3 * step + 3)).collect();
     names.extend([3, 10, 21].into_iter().flat_map(|index| [base(index), base(index).part(0)]));
     names.extend([2, 8, 15].map(|hour| ArchiveName::registers(1, hour * HOUR)));
-    names.extend([base(22).part(0), base(29).part(0), ArchiveName { timeline: 0, ..base(1) }]);
+    names.extend([base(20).part(0), base(29).part(0), ArchiveName { timeline: 0, ..base(1) }]);
     let whole = listing(&names);
     let needs = |listing: &ArchiveListing, hour| {
         let plan = listing.plans(Time(hour * HOUR)).unwrap().next().unwrap();
@@ -89,13 +95,13 @@ fn interrupted_pruning_keeps_every_restore_point_in_the_retention_period() {
     };
     for keep in 0..=27 {
         let mut pruned = whole.clone();
-        for name in whole.expired(keep * HOUR) {
+        for name in expired(&whole, keep * HOUR) {
             pruned.names.remove(&name);
             (30 - keep..=30).for_each(|hour| assert_eq!(needs(&pruned, hour), needs(&whole, hour)));
         }
-        assert_eq!([22, 29].map(|index| pruned.names.contains(&base(index).part(0))), [false, true]);
+        assert_eq!([20, 29].map(|index| pruned.names.contains(&base(index).part(0))), [keep > 9, true]);
     }
-    assert_eq!(whole.expired(0).len(), 13);
+    assert_eq!(expired(&whole, 0).len(), 13);
 }
 
 /// Builds a random archive as two concurrent archivers would write it, with gaps, bases, parts, register copies and
@@ -136,11 +142,30 @@ fn a_summarized_listing_has_the_same_windows_and_expires_no_needed_object() {
         assert_eq!(summary.intact().windows(), full.intact().windows(), "seed {seed}");
 
         let keep_us = random.u64(..100) * HOUR;
-        let (expired, exact) = (listing(&summary.expired(keep_us)), full.expired(keep_us));
+        let (expired, exact) =
+            (ArchiveListing { names: expired(&summary, keep_us).into_iter().collect() }, expired(&full, keep_us));
         for name in &full.names {
-            assert!(exact.contains(name) || !expired.covers(*name), "seed {seed}: {name} is still needed");
+            assert!(exact.contains(name) || expired.cover(*name).is_none(), "seed {seed}: {name} is still needed");
             let may_stay = name.kind == ArchiveObjectKind::Registers || !exact.contains(name);
-            assert!(may_stay || expired.covers(*name), "seed {seed}: {name} has expired");
+            assert!(may_stay || expired.cover(*name).is_some(), "seed {seed}: {name} has expired");
         }
     }
+}
+
+#[test]
+fn a_concurrent_timeline_is_a_fallback_unless_it_conflicts() {
+    let second = [base(4), segment(4, 9)].map(|name| ArchiveName { timeline: 2, ..name });
+    let listing = listing(&[&[base(1), segment(1, 3), base(3), segment(3, 8)][..], &second].concat());
+    assert_eq!([Latest, Revision(6)].map(|target| bases(&listing, target)), [Ok(vec![4]), Ok(vec![4, 3, 1])]);
+    let archive = ArchiveEvidence { listing, conflicts: vec![[1, 2]], unreadable: Vec::new() };
+    assert!(matches!(archive.assess().plans(Revision(2)), Err(ArchiveError::TwoWriters(_))));
+    assert_eq!([100, 1].map(|hours| archive.assess().expiry(hours * HOUR, u64::MAX).is_ok()), [true, false]);
+}
+
+#[test]
+fn a_verification_refutes_only_the_records_of_objects_that_it_has_reached() {
+    let objects = [base(1), segment(1, 2), segment(2, 3), segment(3, 4), base(4), segment(4, 5)];
+    let records = objects.map(ArchiveName::damage_record);
+    let refuted = listing(&[objects, records].concat()).refuted_records([segment(2, 3)].into_iter());
+    assert_eq!(refuted, [0, 1, 4, 5].map(|position| records[position]));
 }

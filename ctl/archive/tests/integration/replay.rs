@@ -74,11 +74,11 @@ fn a_partly_received_segment_accepts_overlapping_entries_but_rejects_a_gap() {
     let log = recorded();
     let mut received = log.segment(1, 5);
     received.extend(log.segment(5, 9).entries, &[]).unwrap();
-    assert_eq!(received.seal(), log.segment(1, 5));
+    assert_eq!(received.seal(usize::MAX), log.segment(1, 5));
     assert!(matches!(received.extend(log.segment(10, 12).entries, &[]), Err(ArchiveError::Gap { .. })));
     let again = log.segment(5, 12);
     received.extend(again.entries.clone(), &again.marks).unwrap();
-    assert_eq!(received.seal(), again);
+    assert_eq!(received.seal(usize::MAX), again);
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn archive(error: fn(i64) -> i64, is_of_release_0_5: bool) -> Vec<LogSegment> {
     let (mut open, mut segments) = (LogSegment::after(mark(1)), Vec::new());
     for mark in (2..=3_000).map(mark) {
         open.extend(vec![CommittedEntry { index: mark.index, ..CommittedEntry::default() }], &[mark]).unwrap();
-        segments.extend(mark.index.is_multiple_of(10).then(|| open.seal()));
+        segments.extend(mark.index.is_multiple_of(10).then(|| open.seal(usize::MAX)));
     }
     segments
 }

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
 use quorate_archive::{
-    ArchiveListing, ArchiveName, BaseLoader, BasePart, ChangePage, ChangeQuery, ChangeReplay, RestoreTarget,
+    ArchiveEvidence, ArchiveListing, ChangePage, ChangeQuery, ChangeReplay, ReplayPlan, RestoreTarget,
 };
 use tokio::sync::mpsc::Sender;
 
 use super::folder::ArchiveFolder;
+use super::plan::PlannedSegments;
 use crate::clock::{Instant, sleep};
-use crate::error::FailureReason::{Failed, Interrupted, InvalidConfiguration, LogGap};
+use crate::error::FailureReason::{Interrupted, InvalidConfiguration, LogGap};
 use crate::error::{RepositoryError, Result};
 use crate::history::HistoryId;
-use crate::store::{CONCURRENCY, Repository};
+use crate::store::Repository;
 
 /// How long a reader waits for a revision that is not archived yet. It exceeds the default of `--max-lag`.
 const ARCHIVER_WAIT: Duration = Duration::from_secs(12);
@@ -37,10 +37,14 @@ impl Repository {
     /// unreadable is skipped with a warning. The replay holds the whole state in memory.
     pub async fn archived_changes(&self, query: &ChangeQuery, pages: Sender<ChangePage>) -> Result<()> {
         let history: HistoryId = query.history.parse().map_err(|why: String| InvalidConfiguration.error(why))?;
-        let folder = ArchiveFolder { repository: self.clone(), history };
-        let listing = folder.list_with(query.awaited_revision).await?;
+        let folder = self.archive(history);
+        let archive = folder.evidence_with(query.awaited_revision).await?;
+        if let Some(conflict) = archive.assess().conflict {
+            return Err(conflict.into());
+        }
+        let listing = &archive.listing;
         if query.first_revision == 0 {
-            return send(&pages, folder.describe(&listing, query.time_us).await?).await;
+            return send(&pages, folder.describe(listing, query.time_us).await?).await;
         }
         let Some(end) = listing.last_revision() else {
             return warn(&pages, format!("the repository has no log archive for backup history {history}")).await;
@@ -50,7 +54,7 @@ impl Repository {
             if next <= last && start >= next - 1 {
                 let last_revision = last.min(listing.superseded_after(start));
                 let part = ChangeQuery { first_revision: next, last_revision, ..query.clone() };
-                next = folder.send_changes(&listing, start, &part, &pages).await?;
+                next = folder.send_changes(&archive, start, &part, &pages).await?;
             }
         }
         Ok(())
@@ -59,12 +63,12 @@ impl Repository {
 
 impl ArchiveFolder {
     /// Lists the archive, after waiting a limited time for the archiver to store `revision`.
-    async fn list_with(&self, revision: i64) -> Result<ArchiveListing> {
+    async fn evidence_with(&self, revision: i64) -> Result<ArchiveEvidence> {
         let deadline = Instant::now() + ARCHIVER_WAIT;
         loop {
-            let listing = self.list().await?;
-            if listing.last_revision().is_none_or(|end| end >= revision) || Instant::now() >= deadline {
-                return Ok(listing);
+            let archive = self.evidence().await?;
+            if archive.listing.last_revision().is_none_or(|end| end >= revision) || Instant::now() >= deadline {
+                return Ok(archive);
             }
             sleep(ARCHIVER_POLL).await;
         }
@@ -93,39 +97,34 @@ impl ArchiveFolder {
     /// changes. Returns the first revision that was not sent.
     async fn send_changes(
         &self,
-        listing: &ArchiveListing,
+        archive: &ArchiveEvidence,
         start: i64,
         query: &ChangeQuery,
         pages: &Sender<ChangePage>,
     ) -> Result<i64> {
-        let mut next = query.first_revision;
-        for plan in listing.plans(RestoreTarget::Revision(start)).into_iter().flatten() {
-            let replay = match self.load_for_changes(plan.base, query).await {
+        let (mut next, mut broken) = (query.first_revision, None);
+        for plan in archive.assess().plans(RestoreTarget::Revision(start)).into_iter().flatten() {
+            // An earlier base of the same window needs the same segments.
+            if broken == Some(plan.end) {
+                continue;
+            }
+            let (machine, mark) = match self.load_base(&archive.listing, plan.base).await {
                 Err(error) if is_local(&error) => {
                     warn(pages, format!("a base snapshot in the archive is unreadable: {error}")).await?;
                     continue;
                 }
                 loaded => loaded?,
             };
-            match self.replay_changes(replay, plan.segments, pages, &mut next).await {
+            let replay = ChangeReplay::new(machine, &mark, &ChangeQuery { first_revision: next, ..query.clone() });
+            match self.replay_changes(replay, &plan, pages, &mut next).await {
                 Err(error) if is_local(&error) => {
                     warn(pages, format!("a part of the archive is skipped: {error}")).await?
                 }
-                replayed => replayed?,
+                replayed => return replayed.map(|()| next),
             }
-            break;
+            broken = Some(plan.end);
         }
         Ok(next)
-    }
-
-    async fn load_for_changes(&self, name: ArchiveName, query: &ChangeQuery) -> Result<ChangeReplay> {
-        let (manifest, mut loader, query) = (self.base(name).await?, BaseLoader::default(), query.clone());
-        for number in 0..manifest.parts {
-            let BasePart { chunks } = self.get(name.part(number)).await?;
-            chunks.iter().try_for_each(|chunk| loader.push(chunk))?;
-        }
-        crate::system::blocking(move || Ok(ChangeReplay::new(loader.finish(&manifest.mark)?, &manifest.mark, &query)))
-            .await
     }
 
     /// Replays one plan and sends its changes in pages. After each page, sets `next` to the first revision that has not
@@ -133,7 +132,7 @@ impl ArchiveFolder {
     async fn replay_changes(
         &self,
         mut replay: ChangeReplay,
-        segments: Vec<ArchiveName>,
+        plan: &ReplayPlan,
         pages: &Sender<ChangePage>,
         next: &mut i64,
     ) -> Result<()> {
@@ -141,24 +140,18 @@ impl ArchiveFolder {
             *next = page.last_revision + 1;
             send(pages, page).await?;
         }
-        // Run each download in its own task, so that its request does not time out while this function waits for the
-        // receiver to accept a page.
-        let download = |name| {
-            let folder = self.clone();
-            tokio::spawn(async move { folder.segment(name).await })
-        };
-        let mut segments = stream::iter(segments).map(download).buffered(CONCURRENCY);
+        let mut segments = PlannedSegments::new(self, plan);
         while !replay.is_done()
-            && let Some(downloaded) = segments.next().await
+            && let Some((name, segment)) = segments.next().await?
         {
-            let segment = downloaded.map_err(|error| Failed.error(error.to_string()))??;
             let page;
-            (page, replay) = crate::system::blocking(move || Ok((replay.push(&segment)?, replay))).await?;
+            let applied = crate::system::blocking(move || Ok((replay.push(&segment)?, replay))).await;
+            (page, replay) = self.noting_replay(name, applied).await?;
             if let Some(page) = page {
                 *next = page.last_revision + 1;
                 send(pages, page).await?;
             }
         }
-        Ok(())
+        segments.finish(if replay.is_done() { 0 } else { plan.end.index }).await
     }
 }

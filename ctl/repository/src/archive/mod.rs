@@ -2,22 +2,31 @@
 //! and decides which objects to restore and which to delete.
 
 mod changes;
+mod damage;
 mod folder;
+mod listing;
+mod plan;
 mod readable;
 mod reader;
 mod replay;
 mod retention;
 mod scan;
+mod seed;
 mod times;
+mod verify;
+mod writers;
 
 use quorate_archive::ArchiveError;
 
 use crate::error::{FailureReason, RepositoryError};
 
 pub use folder::ArchiveFolder;
-pub use reader::{ArchiveReader, ArchivedBase};
-pub use replay::{ReplayedBackup, write_backup};
+pub use readable::UnreadableRanges;
+pub use reader::ArchiveReader;
+pub use replay::write_backup;
 pub use scan::{LogScan, LogScanner};
+pub use seed::ArchivedBase;
+pub use verify::{ArchiveVerification, ReplayScope};
 
 impl From<ArchiveError> for RepositoryError {
     fn from(error: ArchiveError) -> RepositoryError {
@@ -25,6 +34,7 @@ impl From<ArchiveError> for RepositoryError {
             ArchiveError::OutsideWindow(_) => FailureReason::TargetOutsideWindow,
             ArchiveError::Gap { .. } => FailureReason::LogGap,
             ArchiveError::Damaged(_) => FailureReason::Corrupt,
+            ArchiveError::TwoWriters(_) => FailureReason::AmbiguousHistory,
             ArchiveError::Newer(_) => FailureReason::UnsupportedFormat,
             ArchiveError::NoCut(_) => FailureReason::Failed,
         };

@@ -1,218 +1,265 @@
-//! Reads a base snapshot and the log that follows it, to feed a replica cluster. The archive may grow while it is being
-//! read.
+//! Reads a growing archive, to feed a replica cluster.
+//!
+//! The reader stays on one timeline, and lists only its end. Another timeline or history may belong to a test copy of
+//! the source, so it counts as the successor only if the reader's own writer has fallen silent and was not alive at the
+//! same time.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::ops::Range;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_archive::{ArchiveName, ArchiveObjectKind, BasePart, LogSegment, RestoreTarget};
+use quorate_archive::{ArchiveEvidence, ArchiveName, LogSegment, TimelineSpan, timestamp};
 use quorate_proto::quorate::v1::LogMark;
 
 use super::folder::ArchiveFolder;
-use crate::clock::Instant;
-use crate::error::FailureReason::{InvalidConfiguration, LogGap};
-use crate::error::Result;
+use crate::clock::{self, Instant};
+use crate::error::FailureReason::{InvalidConfiguration, LogDiverged, LogGap};
+use crate::error::{RepositoryError, Result};
 use crate::history::HistoryId;
 use crate::store::Repository;
 
-/// If no new object appears for this long, the reader lists all timelines. A running archiver writes more often than
-/// this, even if the cluster is idle.
-const SILENCE_MAX: Duration = Duration::from_secs(300);
-
-/// A base snapshot whose parts have not been downloaded yet.
-#[derive(Debug)]
-pub struct ArchivedBase {
-    pub history: HistoryId,
-    pub mark: LogMark,
-    repository: Repository,
-    name: ArchiveName,
-    parts: Range<u64>,
-}
+/// The longest pause between the segments of an archiver with default flags, for archives that do not state it.
+const DEFAULT_PAUSE: Duration = Duration::from_secs(100);
+/// While the writer is silent, the pause between complete listings doubles within this range.
+const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(10);
+const SEARCH_PAUSE_MAX: Duration = Duration::from_hours(1);
 
 /// Returns the archived segments of one backup history in order. Between two calls, the caller may obtain log entries
 /// from another source.
 #[derive(Debug)]
 pub struct ArchiveReader {
-    repository: Repository,
-    history: HistoryId,
-    upcoming: VecDeque<ArchiveName>,
-    /// The last segment that was returned, and the time of the last progress or full listing.
-    last: Option<(ArchiveName, Instant)>,
+    folder: ArchiveFolder,
+    /// The last object that was read from the reader's timeline.
+    last: Option<ArchiveName>,
+    upcoming: BTreeSet<ArchiveName>,
+    /// Whether `last` was the last object of the previous listing, so that listing again at once would find nothing.
+    is_at_end: bool,
+    /// When the writer of the timeline counts as silent.
+    silent_at: Instant,
+    search_at: Instant,
+    search_pause: Duration,
+    /// The highest timeline of the last complete listing.
+    searched_timeline: u64,
     revision: i64,
 }
 
-impl Repository {
-    /// Returns the newest base snapshot of the newest restore window that is no later than `time_us`. If there is none,
-    /// returns the oldest base of that window. `history` defaults to the newest backup history in the repository.
-    pub async fn archived_base(&self, history: Option<HistoryId>, time_us: u64) -> Result<ArchivedBase> {
-        let missing = || {
-            InvalidConfiguration.error(
-                "the repository has no archived log: check --repository and --prefix, and run `quoratectl backup archive` against the source cluster",
-            )
-        };
-        let points = self.restore_points().await?;
-        let history = points.history(history)?.ok_or_else(missing)?;
-        let listing =
-            points.listings.get(&history).filter(|listing| !listing.bases().is_empty()).ok_or_else(missing)?;
-        let bases: Vec<_> = listing.intact().plans(RestoreTarget::Latest)?.map(|plan| plan.base).collect();
-        let name = *bases.iter().find(|base| base.time_us <= time_us).or(bases.last()).ok_or_else(missing)?;
-        let manifest = ArchiveFolder { repository: self.clone(), history }.base(name).await?;
-        Ok(ArchivedBase { history, mark: manifest.mark, repository: self.clone(), name, parts: 0..manifest.parts })
-    }
-
-    pub fn archive_reader(&self, history: HistoryId) -> ArchiveReader {
-        ArchiveReader { repository: self.clone(), history, upcoming: VecDeque::new(), last: None, revision: 0 }
-    }
+/// What one timeline has at the reader's position.
+struct Continuation {
+    span: TimelineSpan,
+    name: ArchiveName,
+    segment: LogSegment,
+    /// Why the timeline cannot be read beyond the position, although it continues.
+    obstacle: Option<RepositoryError>,
 }
 
-impl ArchivedBase {
-    /// Downloads the next part and returns its checkpoint chunks, concatenated. Returns `None` after the last part.
-    pub async fn next_part(&mut self) -> Result<Option<Bytes>> {
-        let Some(number) = self.parts.next() else { return Ok(None) };
-        let folder = ArchiveFolder { repository: self.repository.clone(), history: self.history };
-        let BasePart { chunks } = folder.get(self.name.part(number)).await?;
-        Ok(Some(chunks.concat().into()))
+/// How long a writer that stored `segment` may store nothing before it counts as silent.
+fn silence_after(segment: &LogSegment) -> Duration {
+    let stated = Some(Duration::from_micros(segment.next_within_us)).filter(|pause| !pause.is_zero());
+    stated.unwrap_or(DEFAULT_PAUSE) * 5 / 4
+}
+
+fn age(name: ArchiveName) -> Duration {
+    clock::now().duration_since(timestamp(name.time_us)).try_into().unwrap_or_default()
+}
+
+/// Whether the segment has another term or other data at the position. A hash of 0 is unknown.
+fn differs(segment: &LogSegment, at: &LogMark) -> bool {
+    let has_other_data = |mark: &LogMark| at.data_hash != 0 && ![0, at.data_hash].contains(&mark.data_hash);
+    segment.all_marks().any(|mark| mark.index == at.index && (mark.term != at.term || has_other_data(mark)))
+        || segment.entries.iter().any(|entry| entry.index == at.index && entry.term != at.term)
+}
+
+fn gap_after(index: u64) -> RepositoryError {
+    LogGap.error(format!("the archive does not have log entry {}", index + 1))
+}
+
+impl Repository {
+    pub fn archive_reader(&self, history: HistoryId) -> ArchiveReader {
+        ArchiveReader {
+            folder: self.archive(history),
+            last: None,
+            upcoming: BTreeSet::new(),
+            is_at_end: false,
+            silent_at: Instant::now(),
+            search_at: Instant::now(),
+            search_pause: SEARCH_PAUSE_MIN,
+            searched_timeline: 0,
+            revision: 0,
+        }
+    }
+
+    /// Returns the histories that began with a restore of the dataset of `followed`, after `followed` began.
+    pub async fn later_histories(&self, followed: HistoryId) -> Result<Vec<HistoryId>> {
+        let mut histories = self.histories().await?;
+        if !histories.contains(&followed) {
+            return Err(InvalidConfiguration.error(format!(
+                "the repository does not have history {followed}, which the replica follows: check --repository and --prefix, or \
+                 name the new source with --history"
+            )));
+        }
+        histories.retain(|other| other.dataset_id == followed.dataset_id && other.incarnation > followed.incarnation);
+        Ok(histories)
+    }
+
+    /// Returns the newest of the `later` histories that has replaced `followed`, rather than run beside it.
+    pub async fn successor(&self, followed: HistoryId, later: &[HistoryId]) -> Result<Option<HistoryId>> {
+        let Some(newest) = later.last().copied() else { return Ok(None) };
+        let folder = self.archive(followed);
+        let listing = folder.summary().await?;
+        let Some(last) = ArchiveName::newest(listing.links()).copied() else { return Ok(Some(newest)) };
+        let segment = folder.log_at(&listing, last.timeline, last.index).await.unwrap_or_default();
+        // A time in the future is no sign of life. It would otherwise hide a restore until that time.
+        let is_silent = clock::now().duration_since(timestamp(last.time_us)).unsigned_abs() >= silence_after(&segment);
+        Ok(Some(newest).filter(|newest| is_silent && !newest.ran_beside(followed, timestamp(last.time_us), None)))
     }
 }
 
 impl ArchiveReader {
-    /// The newest archived revision at the last listing.
+    /// The newest revision of the reader's timeline at the last listing.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// Returns a segment that continues the log after `index`. The segment can be empty, which shows that the log still
-    /// ended at `index` at a later time. Returns `None` if the archive has nothing new. Fails with `LogGap` if the
-    /// archive continues only at a later index.
-    pub async fn segment_after(&mut self, index: u64) -> Result<Option<LogSegment>> {
-        self.upcoming.drain(..self.upcoming.partition_point(|name| name.index < index));
-        if self.upcoming.front().is_none_or(|name| !contains(name, index)) {
-            self.upcoming = self.list(index).await?;
-        }
-        let Some(name) = self.upcoming.pop_front() else { return Ok(None) };
-        let folder = ArchiveFolder { repository: self.repository.clone(), history: self.history };
-        match folder.segment(name).await {
-            Ok(segment) => {
-                self.last = Some((name, Instant::now()));
-                Ok(Some(segment))
-            }
-            // An empty segment may have been deleted since the listing. It only records idle time, and the archiver
-            // deletes it after writing the next segment.
-            Err(error) if name.is_idle_stamp() && error.is_unreadable_object() => Ok(None),
-            Err(error) => {
-                (self.upcoming, self.last) = (VecDeque::new(), None);
-                Err(error)
-            }
-        }
+    /// Whether the archiver has stored nothing for longer than it does for an idle cluster.
+    pub fn is_writer_silent(&self) -> bool {
+        Instant::now() >= self.silent_at
     }
 
-    async fn list(&mut self, index: u64) -> Result<VecDeque<ArchiveName>> {
-        let folder = self.history.log_prefix();
-        let recent = self.last.filter(|(_, read_at)| read_at.elapsed() < SILENCE_MAX);
-        let start = recent.map(|(name, _)| format!("{folder}/{}", name.sort_prefix()));
-        let (mut pages, mut names) = (self.repository.pages(&folder, start.as_deref())?, BTreeSet::new());
-        while let Some(page) = pages.next_page().await? {
-            let parsed = page.iter().filter_map(|object| ArchiveName::parse(&object.path));
-            // Of the names before `index`, keep only the last. If the archive ends before `index`, the next listing
-            // starts from that name.
-            for name in parsed.filter(|name| first_index(name).is_some()) {
-                if names.last().is_some_and(|last: &ArchiveName| last.index < index) {
-                    names.pop_last();
+    /// Returns a segment that continues the log after the index, term and data hash of `at`. The segment can be empty,
+    /// which shows that the log still ended there at a later time. Returns `None` if the archive has nothing new. Fails
+    /// with `LogGap` if it continues only at a later index, and with `LogDiverged` if it continues with other data.
+    pub async fn segment_after(&mut self, at: LogMark) -> Result<Option<LogSegment>> {
+        if let Some(last) = self.last {
+            if std::mem::take(&mut self.is_at_end) && last.index == at.index {
+                return Ok(None);
+            }
+            let is_new = |name: &ArchiveName| name.index > at.index || (name.index == at.index && *name > last);
+            self.upcoming.retain(is_new);
+            if !self.upcoming.iter().any(|name| name.touches(at.index)) {
+                let (links, timeline) = self.folder.links_from(last.timeline, at.index).await?;
+                self.revision = self.revision.max(links.last().map_or(0, |name| name.revision));
+                // A base can be stored before the segment that precedes it, so only a later segment shows a gap.
+                let is_segment = |name: &ArchiveName| name.has_entries() || name.is_idle_stamp();
+                self.upcoming = links.into_iter().filter(is_new).filter(is_segment).collect();
+                let is_search_due = Instant::now() >= self.search_at || timeline > self.searched_timeline;
+                if self.upcoming.is_empty() && !(is_search_due && self.is_writer_silent()) {
+                    return Ok(None);
                 }
-                names.insert(name);
+            }
+            for name in Vec::from_iter(self.upcoming.iter().copied().filter(|name| name.touches(at.index))) {
+                self.upcoming.remove(&name);
+                match self.folder.segment(name).await {
+                    Ok(segment) if differs(&segment, &at) => {}
+                    Ok(segment) => {
+                        self.is_at_end = self.upcoming.is_empty() && name.revision >= self.revision;
+                        self.adopt(name, silence_after(&segment));
+                        return Ok(Some(segment));
+                    }
+                    // The archiver deletes a segment without entries once it has stored the next one.
+                    Err(error) if error.is_unreadable_object() && name.is_idle_stamp() && self.upcoming.is_empty() => {
+                        return Ok(None);
+                    }
+                    Err(error) if error.is_unreadable_object() => {}
+                    Err(error) => return Err(error),
+                }
             }
         }
-        let newest = ArchiveName::newest(&names).copied();
-        self.revision = newest.map_or(self.revision, |name| name.revision);
-        let confirmed_us = self.last.map_or(0, |(name, _)| name.time_us);
-        let upcoming = continuation(&names, index, confirmed_us);
-        if upcoming.as_ref().is_ok_and(VecDeque::is_empty) && recent.is_none() {
-            self.last = newest.map(|name| (name, Instant::now()));
-        } else if upcoming.is_err() {
-            self.last = None;
+        self.upcoming.clear();
+        let archive = self.folder.evidence().await?;
+        let found = self.search(&archive, at).await?;
+        self.searched_timeline = archive.listing.links().next_back().map_or(0, |name| name.timeline);
+        if found.is_none() {
+            self.search_at = Instant::now() + self.search_pause;
+            self.search_pause = SEARCH_PAUSE_MAX.min(2 * self.search_pause);
         }
-        upcoming
+        Ok(found)
     }
-}
 
-/// The index of the state from which a base or a segment starts.
-fn first_index(name: &ArchiveName) -> Option<u64> {
-    match name.kind {
-        ArchiveObjectKind::Base => Some(name.index),
-        ArchiveObjectKind::Segment { after } => Some(after),
-        ArchiveObjectKind::Part(_) | ArchiveObjectKind::Registers | ArchiveObjectKind::Failure { .. } => None,
+    fn adopt(&mut self, name: ArchiveName, silence: Duration) {
+        (self.last, self.silent_at) = (Some(name), Instant::now() + silence);
+        (self.search_at, self.search_pause) = (self.silent_at, SEARCH_PAUSE_MIN);
     }
-}
 
-fn contains(name: &ArchiveName, index: u64) -> bool {
-    first_index(name).is_some_and(|first| (first..=name.index).contains(&index))
-}
-
-/// Chooses the segments that follow `index` without a gap. If several timelines contain `index`, the timeline that was
-/// written last is used. An earlier timeline can hold entries that the cluster lost when its volumes were rolled back.
-fn continuation(names: &BTreeSet<ArchiveName>, index: u64, confirmed_us: u64) -> Result<VecDeque<ArchiveName>> {
-    let timelines: BTreeSet<u64> =
-        names.iter().filter(|name| contains(name, index)).map(|name| name.timeline).collect();
-    let newest = ArchiveName::newest(names.iter().filter(|name| timelines.contains(&name.timeline)));
-    let segments = names.iter().filter(|name| name.kind != ArchiveObjectKind::Base);
-    let (mut chosen, mut reached) = (VecDeque::new(), (index, confirmed_us));
-    for name in segments.clone().filter(|name| newest.is_some_and(|newest| newest.timeline == name.timeline)) {
-        if contains(name, reached.0) && (name.index, name.time_us) > reached {
-            reached = (name.index, name.time_us);
-            chosen.push_back(*name);
+    /// Chooses the timeline to follow from all timelines.
+    async fn search(&mut self, archive: &ArchiveEvidence, at: LogMark) -> Result<Option<LogSegment>> {
+        let spans = archive.listing.timelines();
+        let (mut best, mut failures) = (None::<Continuation>, Vec::new());
+        for span in spans.iter().filter(|span| span.last.index >= at.index) {
+            let own = self.last.map(|last| last.timeline).or(best.as_ref().map(|best| best.span.number()));
+            let is_rival =
+                |own| [[own, span.number()], [span.number(), own]].iter().any(|pair| archive.conflicts.contains(pair));
+            if own.is_some_and(is_rival) {
+                continue;
+            }
+            match self.continuation(archive, *span, at).await {
+                Ok(found) if best.as_ref().is_none_or(|best| self.prefers(&found, best, at)) => best = Some(found),
+                Ok(_) => {}
+                Err(error) if error.is_unreadable_object() || matches!(error.reason, LogGap | LogDiverged) => {
+                    failures.push((*span, error));
+                }
+                Err(error) => return Err(error),
+            }
         }
-    }
-    // Only a later segment proves a gap. A later base snapshot does not, because a base can be stored before the
-    // segment that precedes it.
-    match ArchiveName::newest(segments) {
-        Some(last) if chosen.is_empty() && first_index(last) > Some(index) => {
-            Err(LogGap.error(format!("the archive does not have log entry {}", index + 1)))
+        let Some(best) = best else {
+            // A timeline that is absent from the listings has not ended while its last object exists.
+            if let Some(last) = self.last.filter(|last| archive.listing.cover(*last).is_none())
+                && self.folder.contains(last).await?
+            {
+                return Ok(None);
+            }
+            if let Some((_, error)) = failures.into_iter().min_by_key(|(_, error)| error.reason == LogDiverged) {
+                return Err(error);
+            }
+            // The replica is ahead of the archive.
+            self.last = self.last.or(ArchiveName::newest(archive.listing.links()).copied());
+            self.revision = self.last.map_or(0, |last| last.revision);
+            return Ok(None);
+        };
+        self.revision = best.span.last.revision;
+        if self
+            .last
+            .is_none_or(|last| last.timeline != best.name.timeline || best.name > last || best.name.index > at.index)
+        {
+            self.adopt(best.name, silence_after(&best.segment).saturating_sub(age(best.span.last)));
+            return Ok(Some(best.segment));
         }
-        _ => Ok(chosen),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn segment(timeline: u64, after: u64, index: u64, time_us: u64) -> ArchiveName {
-        ArchiveName { timeline, index, time_us, revision: 1, kind: ArchiveObjectKind::Segment { after } }
+        let succeeds = |span: &TimelineSpan| span.last.time_us > best.span.last.time_us || span.first.index > at.index;
+        let ending = failures.into_iter().rfind(|(span, _)| self.is_writer_silent() && succeeds(span));
+        best.obstacle.or(ending.map(|(_, error)| error)).map_or(Ok(None), Err)
     }
 
-    fn base(timeline: u64, index: u64, time_us: u64) -> ArchiveName {
-        ArchiveName { kind: ArchiveObjectKind::Base, ..segment(timeline, index, index, time_us) }
+    /// Whether the reader follows `later` instead of `earlier`. Both timelines have the replica's state.
+    fn prefers(&self, later: &Continuation, earlier: &Continuation, at: LogMark) -> bool {
+        if later.span.is_concurrent_with(&earlier.span) {
+            let rank = |found: &Continuation| (found.name.index > at.index, found.span.last.time_us);
+            return rank(later) > rank(earlier);
+        }
+        // The earlier timeline can hold entries that the cluster lost when its volumes were rolled back.
+        let was_followed = self.last.is_some_and(|last| last.timeline >= earlier.span.number());
+        (was_followed && self.is_writer_silent()) || age(earlier.span.last) >= silence_after(&earlier.segment)
     }
 
-    fn ends(names: &[ArchiveName], index: u64, confirmed_us: u64) -> Option<Vec<u64>> {
-        let chosen = continuation(&names.iter().copied().collect(), index, confirmed_us).ok()?;
-        Some(chosen.iter().map(|name| name.index).collect())
-    }
-
-    #[test]
-    fn segments_are_read_up_to_a_gap_and_the_gap_is_then_reported() {
-        let names = [segment(1, 0, 10, 1), segment(1, 5, 20, 2), segment(1, 30, 40, 3)];
-        assert_eq!(ends(&names, 3, 0), Some(vec![10, 20]));
-        assert_eq!(ends(&names, 20, 2), None);
-        assert_eq!(ends(&names, 50, 0), Some(vec![]), "a replica may be ahead of the archive");
-    }
-
-    #[test]
-    fn an_idle_segment_is_read_once_and_a_base_snapshot_ahead_of_the_segments_is_not_a_gap() {
-        let names = [segment(1, 0, 10, 1), segment(1, 10, 10, 5), base(1, 15, 6)];
-        assert_eq!(ends(&names, 10, 1), Some(vec![10]));
-        assert_eq!(ends(&names, 10, 5), Some(vec![]));
-    }
-
-    #[test]
-    fn entries_that_a_rollback_discarded_are_not_read() {
-        let names = [segment(1, 0, 100, 1), base(2, 50, 9)];
-        assert_eq!(ends(&names, 50, 0), Some(vec![]));
-    }
-
-    #[test]
-    fn a_segment_that_is_dated_in_the_future_does_not_hide_a_gap() {
-        assert_eq!(ends(&[segment(1, 0, 10, 900), segment(1, 20, 30, 2)], 10, 900), None);
+    /// Reads the object of a timeline that reaches furthest from the position.
+    async fn continuation(&self, archive: &ArchiveEvidence, span: TimelineSpan, at: LogMark) -> Result<Continuation> {
+        let of_timeline = || archive.listing.links().filter(|name| name.timeline == span.number());
+        let (mut names, mut failure) = (BTreeSet::new(), None);
+        for name in Vec::from_iter(of_timeline().filter(|name| name.touches(at.index))) {
+            names.extend(self.folder.expand(*name).await?.into_iter().filter(|name| name.touches(at.index)));
+        }
+        let continues = of_timeline().any(|name| name.index > at.index && (name.has_entries() || name.is_idle_stamp()));
+        for name in names.into_iter().rev() {
+            match self.folder.link(name).await {
+                Ok(segment) if differs(&segment, &at) => {
+                    failure =
+                        Some(LogDiverged.error(format!("the archive has different data at log entry {}", at.index)));
+                }
+                Ok(segment) => {
+                    let obstacle = continues.then(|| failure.unwrap_or_else(|| gap_after(at.index)));
+                    return Ok(Continuation { span, name, segment, obstacle });
+                }
+                Err(error) if error.is_unreadable_object() => drop(failure.get_or_insert(error)),
+                Err(error) => return Err(error),
+            }
+        }
+        Err(failure.unwrap_or_else(|| gap_after(at.index)))
     }
 }

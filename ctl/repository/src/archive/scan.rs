@@ -13,11 +13,12 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use quorate_archive::{ArchiveListing, ArchiveName, ArchiveObjectKind, timestamp};
+use quorate_archive::{ArchiveEvidence, ArchiveListing, ArchiveName, ArchiveObjectKind, BasePart, timestamp};
 
-use super::folder::{ArchiveFolder, DETAILED_NAMES};
+use super::folder::ArchiveFolder;
+use super::readable::UnreadableRanges;
 use crate::clock::Instant;
-use crate::error::FailureReason::{Corrupt, WrongKey};
+use crate::error::FailureReason::{ColdStorage, Corrupt, WrongKey};
 use crate::error::Result;
 use crate::history::{HistoryId, HistoryWindow};
 use crate::store::{Repository, StoredObject};
@@ -26,6 +27,8 @@ use crate::store::{Repository, StoredObject};
 /// the objects whose modification time is furthest after their expected upload time. The limit matters in a copied
 /// repository, where every object has a late modification time.
 const UNKNOWN_OBJECTS_READ_MAX: usize = 16;
+/// The number of objects whose size and modification time the scanner remembers.
+const RECENT_OBJECTS: usize = 2_000;
 
 /// Maps each object to its size and modification time. The objects are ordered by the time in their names.
 type ListedObjects = BTreeMap<(u64, ArchiveName), (u64, Timestamp)>;
@@ -38,15 +41,13 @@ pub struct LogScanner {
     checked_until: Option<Timestamp>,
     /// The number of parts of each base.
     parts: BTreeMap<ArchiveName, u64>,
-    damaged: BTreeSet<ArchiveName>,
-    /// The records of damaged ranges that are already stored in the repository.
-    recorded: BTreeSet<ArchiveName>,
+    /// The records of the damage that is known, including those that could not be stored.
+    records: BTreeSet<ArchiveName>,
 }
 
 #[derive(Debug, Default)]
 pub struct LogScan {
-    /// A summarized listing of the log archive. Each damaged base snapshot or segment is marked by a failure record,
-    /// and damaged copies of the registers are omitted.
+    /// A summarized listing of the log archive, with a record for each damaged object.
     pub listing: ArchiveListing,
     /// The listed objects that belong to backups rather than to the log archive.
     pub backups: Vec<StoredObject>,
@@ -64,7 +65,7 @@ struct ListingPass {
     bases: BTreeMap<ArchiveName, Timestamp>,
     listed_parts: BTreeMap<ArchiveName, u64>,
     recorded: BTreeSet<ArchiveName>,
-    still_damaged: BTreeSet<ArchiveName>,
+    backups: BTreeMap<String, StoredObject>,
     /// Objects whose size or modification time differs from the value that the scanner recorded earlier.
     changed: Vec<ArchiveName>,
     /// Objects whose size was not recorded earlier, ordered by how long after their expected upload time they were
@@ -81,53 +82,49 @@ impl LogScanner {
         from: Option<ArchiveName>,
         uploads: &BTreeMap<ArchiveName, u64>,
     ) -> Result<LogScan> {
-        let (started, known_failures) = (Instant::now(), self.failures());
-        let mut pass = self.list(folder, from, uploads).await?;
+        let (started, pass) = (Instant::now(), self.list(folder, from, uploads).await?);
         let is_unlisted =
             |name: &ArchiveName| from.is_some_and(|from| (name.timeline, name.index) < (from.timeline, from.index));
-        self.damaged.retain(|name| is_unlisted(name) || pass.still_damaged.contains(name));
         self.parts.retain(|base, _| is_unlisted(base) || pass.bases.contains_key(base));
-        self.recorded.retain(is_unlisted);
-        self.recorded.append(&mut pass.recorded);
-        let known_damage = self.damaged.len();
+        for record in Vec::from_iter(self.records.difference(&pass.recorded).copied().filter(|name| !is_unlisted(name)))
+        {
+            // The record was removed after a success, is missing only from the listing, or could not be stored.
+            let is_damaged = match record.subject().filter(|name| pass.scan.listing.names.contains(name)) {
+                _ if folder.contains(record).await == Ok(true) => true,
+                Some(name) => folder.read_back(name).await.is_err(),
+                None => false,
+            };
+            if !is_damaged {
+                self.records.remove(&record);
+            }
+        }
+        self.records.extend(&pass.recorded);
+        let known_damage = self.records.len();
         self.find_damage(folder, &pass).await?;
+        let has_new_damage = self.records.len() > known_damage;
         // Advance `checked_until` only after a complete listing that found no new damage. After new damage, the next
         // scan must read more of the objects that have a late modification time.
-        if from.is_none() && self.damaged.len() == known_damage {
+        if from.is_none() && !has_new_damage {
             // Subtract a margin, because an object can be modified after the listing has passed it, and because
             // modification times are rounded to seconds.
             let margin = started.elapsed() + std::time::Duration::from_secs(1);
             self.checked_until = pass.newest.and_then(|newest| newest.checked_sub(margin).ok());
         }
         self.recent = pass.recent;
-        let (mut scan, failures) = (pass.scan, self.failures());
-        if scan.objects > DETAILED_NAMES && !failures.is_subset(&known_failures) {
+        let mut scan = pass.scan;
+        if scan.objects > folder.detailed_names() && has_new_damage {
             // List the archive again. The first pass did not know about the new damage, so its summary may have merged
             // damaged segments with intact segments.
             scan = self.list(folder, from, uploads).await?.scan;
         }
-        scan.listing.names.retain(|name| match name.kind {
-            ArchiveObjectKind::Registers => !self.damaged.contains(name),
-            ArchiveObjectKind::Failure { .. } => failures.contains(name) || !known_failures.contains(name),
-            _ => true,
-        });
-        scan.listing.names.extend(failures);
+        scan.listing.names.retain(|name| name.subject().is_none());
+        scan.listing.names.extend(&self.records);
         Ok(scan)
     }
 
-    /// Stores a failure record for each damaged object that has none yet, so that other commands and later archivers
-    /// know about the damage.
-    pub async fn record_failures(&self, folder: &ArchiveFolder) -> Result<()> {
-        for name in &self.damaged {
-            if let Some(failure) = failure_of(*name).filter(|failure| !self.recorded.contains(failure)) {
-                folder.repository.put(&folder.path(failure), format!("{name} is damaged").into()).await?;
-            }
-        }
-        Ok(())
-    }
-
-    fn failures(&self) -> BTreeSet<ArchiveName> {
-        self.damaged.iter().filter_map(|name| failure_of(*name)).chain(self.recorded.iter().copied()).collect()
+    /// Adds damage that this process has found in another way, so that it stays known if it could not be recorded.
+    pub fn remember(&mut self, records: impl IntoIterator<Item = ArchiveName>) {
+        self.records.extend(records);
     }
 
     async fn list(
@@ -136,31 +133,28 @@ impl LogScanner {
         from: Option<ArchiveName>,
         uploads: &BTreeMap<ArchiveName, u64>,
     ) -> Result<ListingPass> {
-        let (prefix, mut pass) = (folder.history.log_prefix(), ListingPass::default());
-        pass.scan.listing.names = self.failures();
-        let after = from.map(|base| format!("{prefix}/{}", base.sort_prefix()));
-        let mut pages = folder.repository.pages(&folder.history.to_string(), after.as_deref())?;
-        while let Some(page) = pages.next_page().await? {
-            pass.scan.listing.summarize(DETAILED_NAMES);
-            for object in page {
-                match object.path.strip_prefix(&prefix).map(ArchiveName::parse) {
-                    Some(Some(name)) => self.note(&mut pass, name, &object, uploads.get(&name).copied()),
-                    Some(None) => {}
-                    None => pass.scan.backups.push(object),
+        let mut pass = ListingPass::default();
+        let visit = |name: Option<ArchiveName>, object: StoredObject| {
+            match name {
+                Some(name) => self.note(&mut pass, name, &object, uploads.get(&name).copied()),
+                None if object.path.starts_with(&folder.history.backups_prefix()) => {
+                    drop(pass.backups.insert(object.path.clone(), object))
                 }
+                None => {}
             }
-        }
-        pass.scan.listing.summarize(DETAILED_NAMES);
+            self.records.get(&name?.damage_record()).copied()
+        };
+        pass.scan.listing = folder.fold(&folder.history.to_string(), from, visit).await?;
+        pass.scan.backups = std::mem::take(&mut pass.backups).into_values().collect();
         Ok(pass)
     }
 
     fn note(&self, pass: &mut ListingPass, name: ArchiveName, object: &StoredObject, uploaded_size: Option<u64>) {
         let StoredObject { size, modified, .. } = *object;
         pass.scan.objects += 1;
-        pass.scan.listing.names.insert(name);
         pass.newest = pass.newest.max(Some(modified));
         pass.recent.insert((name.time_us, name), (size, modified));
-        if pass.recent.len() > DETAILED_NAMES {
+        if pass.recent.len() > RECENT_OBJECTS {
             pass.recent.pop_first();
         }
         let mut due = Some(timestamp(name.time_us));
@@ -176,10 +170,9 @@ impl LogScanner {
                 pass.recorded.insert(name);
                 due = None;
             }
-            ArchiveObjectKind::Segment { .. } | ArchiveObjectKind::Registers => {}
+            ArchiveObjectKind::Segment { .. } | ArchiveObjectKind::Run { .. } | ArchiveObjectKind::Registers => {}
         }
-        if self.damaged.contains(&name.owner()) {
-            pass.still_damaged.extend((name == name.owner()).then_some(name));
+        if self.records.contains(&name.damage_record()) {
             return;
         }
         // Skip the objects that a restore never reads: empty segments that only record idle time, failure records, and
@@ -200,16 +193,17 @@ impl LogScanner {
 
     async fn find_damage(&mut self, folder: &ArchiveFolder, pass: &ListingPass) -> Result<()> {
         for name in pass.changed.iter().chain(pass.late.iter().map(|(_, name)| name)) {
-            if let Err(error) = folder.repository.get(&folder.path(*name)).await
-                && folder.repository.isolate(error).await?.reason == Corrupt
+            let read = || async { folder.noting_read(*name, folder.repository.get(&folder.path(*name)).await).await };
+            if !self.records.contains(&name.damage_record())
+                && folder.repository.isolate(read).await?.is_err_and(|error| error.reason == Corrupt)
             {
-                self.damaged.insert(name.owner());
+                self.records.insert(name.damage_record());
             }
         }
         for base in pass.bases.keys() {
             let listed = pass.listed_parts.get(base).copied().unwrap_or_default();
-            if !self.damaged.contains(base) && !self.has_all_parts(folder, *base, listed).await? {
-                self.damaged.insert(*base);
+            if !self.records.contains(&base.damage_record()) && !self.has_all_parts(folder, *base, listed).await? {
+                self.records.insert(base.damage_record());
             }
         }
         Ok(())
@@ -218,12 +212,12 @@ impl LogScanner {
     async fn has_all_parts(&mut self, folder: &ArchiveFolder, base: ArchiveName, listed: u64) -> Result<bool> {
         let count = match self.parts.get(&base) {
             Some(count) => *count,
-            None => match folder.base(base).await {
+            None => match folder.repository.isolate(|| folder.base(base)).await? {
                 Ok(manifest) => manifest.parts,
-                Err(error) if error.reason == Corrupt => return Ok(false),
                 // An unreadable base does not count as damaged. Recording zero parts avoids reading it again in every
-                // scan.
-                Err(error) => folder.repository.isolate(error).await.map(|_| 0)?,
+                // scan, if the cause is a lasting one.
+                Err(error) if matches!(error.reason, WrongKey | ColdStorage) => 0,
+                Err(error) => return Ok(error.reason != Corrupt),
             },
         };
         self.parts.insert(base, count);
@@ -234,32 +228,33 @@ impl LogScanner {
         // miss a part that was uploaded while the listing was in progress.
         for number in 0..count {
             if !folder.contains(base.part(number)).await? {
-                return Ok(false);
+                // Reading the part confirms its absence, and records it.
+                return Ok(!folder
+                    .get::<BasePart>(base.part(number))
+                    .await
+                    .is_err_and(|error| error.reason == Corrupt));
             }
         }
         Ok(true)
     }
 }
 
-/// Returns the failure record that excludes a damaged base or segment from the reported windows.
-fn failure_of(name: ArchiveName) -> Option<ArchiveName> {
-    match name.kind {
-        ArchiveObjectKind::Base => Some(ArchiveName::failure(name.index, name)),
-        ArchiveObjectKind::Segment { after } => Some(ArchiveName::failure(after, name)),
-        ArchiveObjectKind::Part(_) | ArchiveObjectKind::Registers | ArchiveObjectKind::Failure { .. } => None,
+impl ArchiveFolder {
+    /// Collects the evidence for a report: a scan, a comparison of concurrent timelines, and a sample of the objects.
+    pub(crate) async fn survey(&self) -> Result<(ArchiveEvidence, UnreadableRanges)> {
+        let mut listing = LogScanner::default().scan(self, None, &BTreeMap::new()).await?.listing;
+        let (conflicts, found) = (self.conflicts(&listing).await?, self.unreadable_ranges(&listing).await?);
+        listing.names.extend(&found.damage);
+        Ok((ArchiveEvidence { listing, unreadable: found.records.clone(), conflicts }, found))
     }
 }
 
 impl Repository {
-    /// Returns the newest range of the log archive that is readable and has no gap or damage. This function does not
-    /// write to the repository.
+    /// Returns the newest range of the log archive that is readable and has no gap or damage.
     pub async fn scan_log(&self, history: HistoryId) -> Result<Option<HistoryWindow>> {
-        let folder = ArchiveFolder { repository: self.clone(), history };
-        let mut listing = LogScanner::default().scan(&folder, None, &BTreeMap::new()).await?.listing;
-        let unreadable = folder.unreadable_ranges(&listing).await?;
-        listing.names.extend(unreadable.records);
-        match (listing.intact().windows().pop(), unreadable.cause) {
-            (None, Some(error)) if error.reason == WrongKey => Err(error),
+        let (archive, unreadable) = self.archive(history).survey().await?;
+        match (archive.assess().windows.pop(), unreadable.cause) {
+            (None, Some((_, error))) if error.reason == WrongKey => Err(error),
             (window, _) => Ok(window.map(|window| HistoryWindow::of_archive(history, window))),
         }
     }

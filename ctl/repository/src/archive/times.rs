@@ -51,6 +51,10 @@ impl ArchiveFolder {
             let (base, end) = (plan.base, plan.end);
             let mut search = TimeSearch::new(plan, time_us);
             while let Some(name) = search.next_segment() {
+                if name.is_run() {
+                    search.expand(self.expand(name).await?);
+                    continue;
+                }
                 match self.segment(name).await {
                     Ok(segment) => search.push(&segment),
                     Err(error) if error.is_unreadable_object() => {

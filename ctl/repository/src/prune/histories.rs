@@ -9,17 +9,14 @@ use super::PruneOutcome;
 use crate::clock;
 use crate::error::FailureReason::{Corrupt, LastVerifiedBackup, StorageUnreachable};
 use crate::error::{RepositoryError, Result};
-use crate::history::HistoryId;
-use crate::inventory::{Inventory, StoredBackup};
+use crate::history::{HistoryId, INCARNATION_EPOCH_US};
+use crate::inventory::{Inventory, StoredBackup, damage_time};
 use crate::manifest::MANIFEST;
 use crate::store::{RefusedDeletions, Repository, StoredObject};
 
 /// The name of the empty object that marks a backup history as replaced by a restore. The retention period of that
 /// history starts at the object's modification time.
 const SUPERSEDED: &str = "superseded";
-/// The epoch of incarnation numbers, 2026-01-01, in Unix microseconds. The incarnation of a restored backup history is
-/// the time of the restore, in microseconds since this epoch.
-const INCARNATION_EPOCH_US: u64 = 1_767_225_600_000_000;
 /// The last upload to a replaced backup history may occur up to this long after the restore that replaced it. The value
 /// allows for small clock errors.
 const LAST_UPLOAD_GRACE_US: u64 = 300_000_000;
@@ -70,6 +67,11 @@ fn committed_prefix(path: &str) -> Option<&str> {
     path.strip_suffix(if is_base { "base" } else { MANIFEST })
 }
 
+/// Whether the object is a record of damage, which does not show that the history's cluster is alive.
+fn is_written_by_reader(path: &str) -> bool {
+    damage_time(path).is_some() || ArchiveName::parse(path).is_some_and(|name| name.subject().is_some())
+}
+
 impl Repository {
     /// Removes the backup histories that have been superseded by `current` for at least `period`.
     pub(super) async fn prune_histories(
@@ -96,6 +98,9 @@ impl Repository {
                     self.put(&format!("{old}/{SUPERSEDED}"), bytes::Bytes::new()).await?;
                 }
                 continue;
+            }
+            if !dry_run {
+                self.read_back_replacement(inventory.last_verified(current)).await?;
             }
             let removed = if dry_run { Ok(()) } else { self.remove_history(old).await };
             match removed.map_err(|error| error.about(format!("cannot remove history {old}"))) {
@@ -137,15 +142,18 @@ impl Repository {
     }
 
     async fn history_times(&self, history: HistoryId) -> Result<HistoryTimes> {
-        let (mut pages, mut times) = (self.pages(&history.to_string(), None)?, HistoryTimes::default());
-        let marker = format!("{history}/{SUPERSEDED}");
-        while let Some(page) = pages.next_page().await? {
-            for StoredObject { path, modified, .. } in page {
-                if path == marker {
-                    times.superseded = Some(modified);
-                } else {
-                    times.oldest = Some(times.oldest.map_or(modified, |oldest| oldest.min(modified)));
-                    times.newest = times.newest.max(Some(modified));
+        let (marker, mut times) = (format!("{history}/{SUPERSEDED}"), HistoryTimes::default());
+        // A history is deleted on this evidence, so one listing that omits its newest objects must not decide.
+        for _ in 0..2 {
+            let mut pages = self.pages(&history.to_string(), None)?;
+            while let Some(page) = pages.next_page().await? {
+                for StoredObject { path, modified, .. } in page {
+                    if path == marker {
+                        times.superseded = Some(modified);
+                    } else if !is_written_by_reader(&path) {
+                        times.oldest = Some(times.oldest.map_or(modified, |oldest| oldest.min(modified)));
+                        times.newest = times.newest.max(Some(modified));
+                    }
                 }
             }
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jiff::Timestamp;
 use tempfile::NamedTempFile;
 
 use super::bucket::{BucketFaults, FaultyBucket};

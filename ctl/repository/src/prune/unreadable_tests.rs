@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use quorate_archive::{ArchiveName, ArchiveObjectKind};
 
 use super::bucket::BucketFaults;

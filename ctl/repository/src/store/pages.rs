@@ -119,7 +119,7 @@ impl Repository {
 
     /// The objects below `folder` whose paths sort after `after`, in ascending order.
     pub(crate) fn pages(&self, folder: &str, after: Option<&str>) -> Result<ObjectPages<'_>> {
-        self.pages_of_size(folder, after, if self.directory.is_some() { DIRECTORY_PAGE } else { LISTING_PAGE })
+        self.pages_of_size(folder, after, if self.directory.is_some() { DIRECTORY_PAGE } else { self.page_size })
     }
 
     pub(super) fn pages_of_size(&self, folder: &str, after: Option<&str>, size: usize) -> Result<ObjectPages<'_>> {

@@ -1,8 +1,6 @@
 //! Reads objects. An object counts as missing or damaged only if two reads agree.
 
-use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,29 +8,15 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path as ObjectPath;
 
 use super::retry::record_progress;
-use super::{CONCURRENCY, OBJECT_BYTES_MAX, Repository, if_exists};
+use super::{OBJECT_BYTES_MAX, Repository, if_exists};
 use crate::clock;
 use crate::error::FailureReason::{ColdStorage, Corrupt, UnsupportedFormat, WrongKey};
 use crate::error::{RepositoryError, Result, describe};
 
 const CONFIRMATION_PAUSE: Duration = Duration::from_millis(100);
-const FAILED_READS_MAX: usize = 4 * CONCURRENCY;
 
-/// The messages and objects of the most recent failed reads, so that [`Repository::isolate`] can repeat a read.
-#[derive(Default, Debug)]
-pub(crate) struct FailedReads(Mutex<VecDeque<(String, ObjectPath)>>);
-
-impl FailedReads {
-    fn record(&self, error: &RepositoryError, location: &ObjectPath) {
-        let mut reads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        reads.push_front((error.message.clone(), location.clone()));
-        reads.truncate(FAILED_READS_MAX);
-    }
-
-    fn object_of(&self, error: &RepositoryError) -> Option<ObjectPath> {
-        let reads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        reads.iter().find(|(message, _)| error.message.contains(message)).map(|(_, location)| location.clone())
-    }
+fn naming(error: RepositoryError, location: &ObjectPath) -> RepositoryError {
+    if error.message.contains(location.as_ref()) { error } else { error.about(location) }
 }
 
 fn missing(path: &str) -> RepositoryError {
@@ -67,7 +51,7 @@ impl Repository {
         let location = self.locate(path)?;
         let object = self.read_sealed(&location).await.map_err(|error| {
             self.extras.has_failed_reads.store(true, Ordering::Relaxed);
-            self.failed_read(error, &location)
+            naming(error, &location)
         })?;
         object.map(|object| self.keys.open(path, &object).map_err(|error| error.about(path))).transpose()
     }
@@ -91,12 +75,6 @@ impl Repository {
     async fn ensure_directory_exists(&self) -> Result<()> {
         let Some(root) = &self.directory else { return Ok(()) };
         self.on_disk(root, |root| root.metadata().map(drop)).await
-    }
-
-    fn failed_read(&self, error: RepositoryError, location: &ObjectPath) -> RepositoryError {
-        let error = if error.message.contains(location.as_ref()) { error } else { error.about(location) };
-        self.extras.failed_reads.record(&error, location);
-        error
     }
 
     /// Whether the object exists. This also works for an object in cold storage.
@@ -140,21 +118,19 @@ impl Repository {
                 result => Ok(if_exists(result)?.is_some()),
             }
         };
-        self.request(0, read).await.map_err(|error| self.failed_read(error, location))
+        self.request(0, read).await.map_err(|error| naming(error, location))
     }
 
-    /// Classifies a failed read. Returns `Ok(error)` if only that object is affected. Returns an error if the whole
-    /// storage is failing or denies access, or if the fault has ended, so that the caller can try again.
-    pub(crate) async fn isolate(&self, error: RepositoryError) -> Result<RepositoryError> {
-        if matches!(error.reason, Corrupt | WrongKey | ColdStorage | UnsupportedFormat) {
-            return Ok(error);
+    /// Runs `read`, and returns its result inside `Ok` unless the whole storage is failing or denies access. An outage or
+    /// a denial counts as a property of the object only if it recurs after a listing has succeeded.
+    pub(crate) async fn isolate<T, F: Future<Output = Result<T>>>(&self, read: impl Fn() -> F) -> Result<Result<T>> {
+        match read().await {
+            Err(error) if !matches!(error.reason, Corrupt | WrongKey | ColdStorage | UnsupportedFormat) => {
+                // With retries, the listing would wait for the end of the outage that it is meant to detect.
+                Repository { retries: false, ..self.clone() }.entries().await?;
+                Ok(read().await)
+            }
+            result => Ok(result),
         }
-        // With retries, the listing would wait for the end of the outage that it is meant to detect.
-        let (once, object) =
-            (Repository { retries: false, ..self.clone() }, self.extras.failed_reads.object_of(&error));
-        once.entries().await?;
-        let Some(location) = object else { return Ok(error) };
-        let persists = once.read_sealed(&location).await.is_err_and(|again| again.reason == error.reason);
-        if persists { Ok(error) } else { Err(error) }
     }
 }

@@ -253,9 +253,10 @@ fn only_a_lasting_fault_of_one_object_is_isolated() {
                 }
                 if is_listing { page(&[], "") } else { object(b"") }
             });
-            let error = run(repository.get("a")).unwrap_err().about("a backup");
-            has_ended.store(!lasts, Ordering::Relaxed);
-            assert_eq!(run(repository.isolate(error)).is_ok(), lasts && !affects_all, "{status} {affects_all} {lasts}");
+            let read =
+                || async { repository.get("a").await.inspect_err(|_| has_ended.store(!lasts, Ordering::Relaxed)) };
+            let expected = (!lasts || !affects_all).then_some(!lasts);
+            assert_eq!(run(repository.isolate(read)).ok().map(|read| read.is_ok()), expected, "{status} {affects_all}");
         }
     }
 }

@@ -121,7 +121,7 @@ async fn damage_found_by_verification_makes_the_archiver_store_a_new_base() {
     archiver.terminate();
     fs::write(&rig.objects("-3.after-")[0], "damaged").unwrap();
     rig.succeed(&format!("create --endpoints {}", cluster.endpoints().join(",")));
-    assert_eq!(rig.succeed("list")["windows"], serde_json::json!([]));
+    assert_eq!(rig.succeed("list")["window"]["toRevision"], 2);
     assert_eq!(rig.fetch_keys("--to-revision 2").len(), 1);
 
     let archiver = rig.archive(&cluster.endpoints(), "--max-lag 1s");

@@ -9,7 +9,7 @@ use quorate_proto::quorate::v1::LogMark;
 use super::*;
 use crate::envelope::Keyring;
 
-const SEGMENTS: u64 = 2 * DETAILED_NAMES as u64;
+const SEGMENTS: u64 = 2 * RECENT_OBJECTS as u64;
 
 /// Entry `n` has revision `n` and is written at microsecond `n`.
 fn mark(index: u64) -> LogMark {
@@ -39,7 +39,7 @@ async fn scanning_and_pruning_stay_correct_when_the_archive_listing_is_summarize
     let (mut scanner, last) = (LogScanner::default(), SEGMENTS.cast_signed());
     let mut scan = async |from| scanner.scan(&folder, from, &BTreeMap::new()).await.unwrap();
     let listing = scan(None).await.listing;
-    assert!(listing.names.len() < DETAILED_NAMES + 20, "the listing has {} names", listing.names.len());
+    assert!(listing.names.len() < folder.detailed_names() + 20, "the listing has {} names", listing.names.len());
     assert_eq!(revisions(&listing), [(1, last)]);
     assert_eq!(scan(Some(ArchiveName::base(1, &mark(1_000)))).await.objects as u64, SEGMENTS - 1_000 + 2);
 
@@ -49,8 +49,9 @@ async fn scanning_and_pruning_stay_correct_when_the_archive_listing_is_summarize
     let listing = scan(None).await.listing;
     assert_eq!(revisions(&listing), [(1, 2), (500, last)]);
 
-    let expired = ArchiveListing { names: listing.expired(SEGMENTS - 700).into_iter().collect() };
-    assert!(folder.delete_expired(&expired).await.unwrap().is_empty());
-    let remaining = folder.list().await.unwrap();
-    assert_eq!((revisions(&remaining), remaining.names.len() as u64), (vec![(500, last)], SEGMENTS - 499 + 2));
+    let expired =
+        ArchiveListing { names: listing.expiry(SEGMENTS - 700, &listing.intact()).expired.into_iter().collect() };
+    folder.delete_expired(&expired).await.unwrap();
+    let remaining = scan(None).await;
+    assert_eq!((revisions(&remaining.listing), remaining.objects as u64), (vec![(500, last)], SEGMENTS - 499 + 2));
 }

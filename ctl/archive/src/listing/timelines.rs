@@ -1,0 +1,70 @@
+//! The extent of each timeline, and which timelines were written at the same time.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::{ArchiveListing, is_base};
+use crate::name::ArchiveName;
+use crate::segment::CLOCK_TOLERANCE_US;
+use crate::target::timestamp;
+
+/// The first and the last base or segment of a timeline.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TimelineSpan {
+    pub first: ArchiveName,
+    pub last: ArchiveName,
+    pub has_base: bool,
+}
+
+impl TimelineSpan {
+    pub fn number(&self) -> u64 {
+        self.first.timeline
+    }
+
+    /// Whether the earlier of the two timelines was still being written after the later one began. That is normal for
+    /// two archivers of one cluster, but it also happens if a copy of the cluster's volumes runs beside the original.
+    pub fn is_concurrent_with(&self, other: &TimelineSpan) -> bool {
+        let (earlier, later) = if self.number() < other.number() { (self, other) } else { (other, self) };
+        let continues_into = |one: &TimelineSpan, other: &TimelineSpan| {
+            one.last.time_us > other.first.time_us.saturating_add(CLOCK_TOLERANCE_US)
+        };
+        self.number() != other.number() && continues_into(earlier, later) && continues_into(later, earlier)
+    }
+}
+
+impl fmt::Display for TimelineSpan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let TimelineSpan { first, last, .. } = self;
+        let (from, to) = (timestamp(first.time_us), timestamp(last.time_us));
+        write!(
+            f,
+            "timeline {} (revisions {} to {}, {from:.0} to {to:.0})",
+            first.timeline, first.revision, last.revision
+        )
+    }
+}
+
+impl ArchiveListing {
+    /// All timelines that have a base or a segment, in the order in which they began.
+    pub fn timelines(&self) -> Vec<TimelineSpan> {
+        let mut spans = BTreeMap::new();
+        for name in self.links() {
+            let span =
+                spans.entry(name.timeline).or_insert(TimelineSpan { first: *name, last: *name, has_base: false });
+            span.last = *name;
+            span.has_base |= is_base(name);
+        }
+        spans.into_values().collect()
+    }
+
+    /// The pairs of timelines that were written at the same time, with the earlier one first. A later timeline without
+    /// a base is left out, because nothing can be restored from it.
+    pub fn concurrent_timelines(&self) -> Vec<[TimelineSpan; 2]> {
+        let (spans, mut pairs) = (self.timelines(), Vec::new());
+        for (position, later) in spans.iter().enumerate().filter(|(_, span)| span.has_base) {
+            let concurrent = spans[..position].iter().filter(|earlier| earlier.is_concurrent_with(later));
+            pairs.extend(concurrent.map(|earlier| [*earlier, *later]));
+        }
+        pairs
+    }
+}

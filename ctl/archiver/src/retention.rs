@@ -1,0 +1,59 @@
+//! Deletes the expired objects of the archive, after reading what replaces them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_archive::{ArchiveExpiry, ArchiveListing, ArchiveName};
+use quorate_repository::FailureReason::{AccessDenied, Corrupt, DeletionRefused};
+use quorate_repository::Result;
+use quorate_repository::clock::Instant;
+
+use crate::clock::micros;
+use crate::shipping::TimelineWriter;
+use crate::status::ArchiverActivity;
+
+/// The time after which the deletion of locked objects is tried again.
+const LOCKED_RETRY: Duration = Duration::from_hours(1);
+/// Retention does not count a pause in the archive that exceeds twice `--base-every` by this much.
+const PAUSE_MARGIN_US: u64 = 60_000_000;
+
+impl TimelineWriter<'_> {
+    /// `read_back` holds the time at which each replacement was read.
+    pub(crate) async fn prune_if_due(&self, read_back: &mut BTreeMap<ArchiveName, Instant>) {
+        let interval = self.archiver.options.check_interval();
+        if Some(Instant::now()) < self.archiver.state().retention_due {
+            return;
+        }
+        read_back.retain(|_, at| at.elapsed() < interval);
+        let pruned = self.prune(read_back).await.map_err(|error| error.about("expired objects cannot be removed"));
+        if pruned.as_ref().is_err_and(|error| error.reason == DeletionRefused) {
+            self.archiver.state().retention_due = Some(Instant::now() + LOCKED_RETRY.min(interval));
+        }
+        self.archiver.report(ArchiverActivity::Retention, pruned);
+    }
+
+    async fn prune(&self, read_back: &mut BTreeMap<ArchiveName, Instant>) -> Result<()> {
+        let options = self.archiver.options;
+        let pause_max_us = micros(options.base_every).saturating_mul(2).saturating_add(PAUSE_MARGIN_US);
+        let ArchiveExpiry { expired, replacements } =
+            self.archiver.state().archive.assess().expiry(micros(options.keep_for), pause_max_us)?;
+        for name in Vec::from_iter(replacements.into_iter().filter(|name| !read_back.contains_key(name))) {
+            match self.folder.read_back(name).await {
+                Ok(()) => drop(read_back.insert(name, Instant::now())),
+                Err(error) if error.reason == Corrupt => {
+                    (self.archiver.log)(&format!(
+                        "older objects are kept, because their replacement is damaged: {error}"
+                    ));
+                    self.archiver.state().archive.listing.names.insert(name.damage_record());
+                    return Ok(());
+                }
+                Err(error) => return Err(error.about("their replacement cannot be read")),
+            }
+        }
+        let expired = ArchiveListing { names: expired.into_iter().collect() };
+        // The status must not offer these points once the deletion has begun. The next scan finds any that remain.
+        self.archiver.state().archive.listing.names.retain(|name| !expired.names.contains(name));
+        let deleted = self.folder.delete_expired(&expired).await;
+        deleted.map_err(|error| if error.reason == AccessDenied { DeletionRefused.error(error.message) } else { error })
+    }
+}

@@ -1,0 +1,78 @@
+//! Finds out whether timelines that were written at the same time belong to one cluster or to two copies of it.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use quorate_archive::{ArchiveEvidence, ArchiveListing, ArchiveName, LogSegment, TimelineSpan};
+
+use super::folder::ArchiveFolder;
+use crate::error::FailureReason::Corrupt;
+use crate::error::Result;
+
+/// Bounds the requests if many objects are unreadable.
+const ATTEMPTS_MAX: usize = 8;
+
+impl ArchiveFolder {
+    /// Returns what a restore must know about the archive before it reads the objects that it needs.
+    pub async fn evidence(&self) -> Result<ArchiveEvidence> {
+        let listing = self.summary().await?;
+        Ok(ArchiveEvidence { conflicts: self.conflicts(&listing).await?, listing, unreadable: Vec::new() })
+    }
+
+    /// Returns the value of [`ArchiveEvidence::conflicts`].
+    pub async fn conflicts(&self, listing: &ArchiveListing) -> Result<Vec<[u64; 2]>> {
+        let mut conflicts = Vec::new();
+        for [earlier, later] in listing.concurrent_timelines() {
+            if !self.hold_one_log(listing, earlier, later).await? {
+                conflicts.push([earlier.number(), later.number()]);
+            }
+        }
+        Ok(conflicts)
+    }
+
+    async fn hold_one_log(&self, listing: &ArchiveListing, earlier: TimelineSpan, later: TimelineSpan) -> Result<bool> {
+        if Some(earlier.last.index) < later.first.first_index() {
+            // There is nothing to compare. The names look the same if the archiver's clock stepped back during a gap,
+            // so the storage's clock decides.
+            let (ended, began) = (self.stored_at(earlier.last).await?, self.stored_at(later.first).await?);
+            return Ok(ended.zip(began).is_some_and(|(ended, began)| ended <= began));
+        }
+        // Two logs never agree again once they differ, so the last common entry that can be read decides.
+        let numbers = [earlier.number(), later.number()];
+        let of = |timeline| listing.links().filter(move |name| name.timeline == timeline);
+        let ends: BTreeSet<_> = numbers.into_iter().flat_map(of).map(|name| name.index).collect();
+        let is_common = |index: &u64| numbers.iter().all(|timeline| of(*timeline).any(|name| name.touches(*index)));
+        let last = earlier.last.index.min(later.last.index);
+        let common: Vec<_> = ends.range(..=last).rev().copied().filter(is_common).take(ATTEMPTS_MAX).collect();
+        for index in common {
+            match (self.log_at(listing, numbers[0], index).await, self.log_at(listing, numbers[1], index).await) {
+                (Ok(one), Ok(other)) => return Ok(!one.contradicts(&other)),
+                (Err(error), _) | (_, Err(error)) if !error.is_unreadable_object() => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(false)
+    }
+
+    async fn stored_at(&self, name: ArchiveName) -> Result<Option<Timestamp>> {
+        Ok(self.list_range(name, |other| *other > name).await?.into_values().next_back())
+    }
+
+    /// Reads an object of a timeline that has the state at `index`, preferably with the entry that led to it. A base is
+    /// returned as a segment without entries.
+    pub async fn log_at(&self, listing: &ArchiveListing, timeline: u64, index: u64) -> Result<LogSegment> {
+        let mut names = Vec::new();
+        for name in Vec::from_iter(listing.links().filter(|name| name.timeline == timeline && name.touches(index))) {
+            names.extend(self.expand(*name).await?.into_iter().filter(|name| name.touches(index)));
+        }
+        names.sort_by_key(|name| (name.is_idle_stamp(), name.first_index()));
+        let mut failure = None;
+        for name in names.into_iter().take(ATTEMPTS_MAX) {
+            match self.link(name).await {
+                Err(error) if error.is_unreadable_object() => drop(failure.get_or_insert(error)),
+                read => return read,
+            }
+        }
+        Err(failure.unwrap_or_else(|| Corrupt.error(format!("timeline {timeline} lacks log entry {index}"))))
+    }
+}
