@@ -1,0 +1,116 @@
+//! The calls that the commands of `quoratectl` and a replica's follower make.
+
+use std::path::Path;
+
+use quorate_archive::{ChangePage, ChangeQuery, LogSegment};
+use quorate_backup::Backup;
+use quorate_proto::quorate::v1::LogMark;
+use quorate_repository::{
+    ArchiveReader, BackupManifest, HistoryId, HistoryWindow, Repository, RestorePoint, RestoreSelector, Result,
+    RetentionPolicy, StoredBackup, Verifier, clock, write_backup,
+};
+
+/// What a command reports as restorable.
+#[derive(Default, Debug)]
+pub struct Report {
+    pub windows: Vec<HistoryWindow>,
+    pub backups: Vec<(HistoryId, String)>,
+    pub warnings: Vec<String>,
+}
+
+fn identify(backup: &StoredBackup) -> (HistoryId, String) {
+    (backup.manifest.history, backup.manifest.name.clone())
+}
+
+/// Whether a warning of `fetch` is about stranded writes or a skipped backup.
+pub fn admits_missing_writes(warning: &str) -> bool {
+    ["cannot be restored", "was not used"].iter().any(|words| warning.contains(words))
+        || (warning.starts_with("backup") && warning.contains("unreadable"))
+}
+
+/// Writes a backup file, and returns the warnings.
+pub async fn fetch(repository: &Repository, selector: &RestoreSelector, path: &Path) -> Result<Vec<String>> {
+    let points = repository.restore_points().await?;
+    let is_latest = selector.to_revision.is_none() && selector.to_time.is_none();
+    let (history, revision, mut warnings) = match repository.select(&points, selector).await? {
+        RestorePoint::Backup(backup) => {
+            repository.download(&backup.manifest, path, |_, _| ()).await?;
+            (backup.manifest.history, backup.manifest.revision, points.warnings(backup, selector))
+        }
+        RestorePoint::Archive(history, target) => {
+            let last_backup = points.inventory.newest(history).ok().filter(|_| is_latest).map(|last| &last.manifest);
+            let contents = repository.replay(history, target, last_backup, path).await?.contents;
+            (history, contents.revision, contents.warnings)
+        }
+    };
+    warnings.extend(points.inventory.warnings());
+    warnings.extend(points.stranded_writes(history, revision).filter(|_| is_latest));
+    Ok(warnings)
+}
+
+pub async fn list(repository: &Repository) -> Result<Report> {
+    let mut points = repository.restore_points().await?;
+    let warnings = repository.exclude_unreadable(&mut points, None).await?;
+    let is_usable = |backup: &&StoredBackup| points.inventory.is_complete(backup) && !backup.health.is_failed();
+    let backups = points.inventory.backups.iter().filter(is_usable).map(identify).collect();
+    Ok(Report { windows: points.intact_windows(), backups, warnings })
+}
+
+pub async fn verify(repository: &Repository, history: HistoryId, scratch: &Path) -> Result<Report> {
+    let (points, verifier) = (repository.restore_points().await?, Verifier::without_trial_restore(scratch.to_owned()));
+    let newest = points.inventory.of_history(history).next_back();
+    let mut backup = newest.map_or_else(|| points.inventory.newest(history), Ok)?.clone();
+    points.inventory.ensure_readable_since(backup.manifest.created_at, Some(history))?;
+    verifier.verify(repository, &mut backup, |_, _| ()).await?;
+    verifier.verify_archive(repository, &points, history).await?;
+    let mut points = repository.restore_points().await?;
+    let mut warnings = repository.exclude_unreadable(&mut points, Some(history)).await?;
+    warnings.extend(points.inventory.warnings());
+    Ok(Report { windows: Vec::from_iter(points.window(history)), backups: vec![identify(&backup)], warnings })
+}
+
+pub async fn create(
+    repository: &Repository,
+    name: &str,
+    snapshot: &Backup,
+    policy: RetentionPolicy,
+    scratch: &Path,
+) -> Result<()> {
+    let (file, verifier) = (scratch.join("backup.db"), Verifier::without_trial_restore(scratch.to_owned()));
+    let name = name.parse().expect("the name is valid");
+    let manifest = BackupManifest::new(&name, &write_backup(snapshot, &file)?, clock::now());
+    let (history, inventory) = (manifest.history, repository.inventory_for_upload().await?);
+    repository.prune(&inventory, history, RetentionPolicy::default(), false).await;
+    let mut backup = repository.upload_or_prune(&file, manifest, policy, &mut Vec::new(), |_, _| ()).await?;
+    verifier.verify(repository, &mut backup, |_, _| ()).await?;
+    let points = repository.restore_points().await?;
+    repository.prune_after(&backup, &points.inventory, policy).await;
+    verifier.verify_archive(repository, &points, history).await
+}
+
+pub async fn prune(repository: &Repository, policy: RetentionPolicy) -> Result<()> {
+    let points = repository.restore_points().await?;
+    repository.check_key(&points.inventory).await?;
+    let pruned = repository.prune(&points.inventory, points.history(None)?.unwrap_or_default(), policy, false).await;
+    pruned.failures.into_iter().next().map_or(Ok(()), Err)
+}
+
+/// Reads the changes that `undo` would revert.
+pub async fn changes(repository: &Repository, query: &ChangeQuery) -> Result<Vec<ChangePage>> {
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1_000);
+    repository.archived_changes(query, sender).await?;
+    Ok(std::iter::from_fn(|| receiver.try_recv().ok()).collect())
+}
+
+/// Returns the position and the checkpoint from which a new replica starts, and its reader.
+pub async fn seed_replica(repository: &Repository, history: HistoryId) -> Result<(LogMark, Vec<u8>, ArchiveReader)> {
+    let (mut base, mut checkpoint) = (repository.archived_base(Some(history), u64::MAX).await?, Vec::new());
+    while let Some(part) = base.next_part().await? {
+        checkpoint.extend_from_slice(&part);
+    }
+    Ok((base.mark, checkpoint, repository.archive_reader(history)))
+}
+
+pub async fn follow(reader: &mut ArchiveReader, position: LogMark) -> Result<Option<LogSegment>> {
+    reader.segment_after(position.index).await
+}

@@ -1,0 +1,112 @@
+//! Runs the archiver and the backup commands through months of virtual time, over a storage that gives wrong answers.
+//!
+//! `SEED=7` runs one seed and prints its trace, and `SEEDS=0..500` selects a range. `FAULTS=Damage,OmitName` allows
+//! only those faults, and `FAULTS=` allows none. Two traces of a seed differ only in the random folder names of backups
+//! and in the real durations that error messages contain.
+
+mod cluster;
+mod commands;
+mod objects;
+mod oracle;
+mod scenario;
+mod storage;
+mod time;
+mod users;
+mod world;
+
+use std::collections::BTreeMap;
+use std::env;
+use std::ops::Range;
+
+use storage::Fault;
+use world::{Outcome, world};
+
+const EXPECTED_EVENTS: [&str; 8] = [
+    "restores",
+    "reported points",
+    "verifications",
+    "changes",
+    "replicated objects",
+    "log deletions",
+    "backup deletions",
+    "faults",
+];
+
+fn simulate(seed: u64, scenario: impl AsyncFnOnce() + Send) -> Outcome {
+    let run = move || {
+        world(|w| (w.rng, w.is_traced) = (fastrand::Rng::with_seed(seed), env::var("SEED").is_ok()));
+        time::run(Box::pin(scenario()));
+        Outcome { ended: time::now(), ..world(|w| std::mem::take(&mut w.outcome)) }
+    };
+    let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(16 << 20);
+    let outcome = std::thread::scope(|scope| thread.spawn_scoped(scope, run).expect("a thread starts").join());
+    outcome.unwrap_or_else(|_| Outcome {
+        violations: [("nothing panics", "see above".to_owned())].into(),
+        ..Outcome::default()
+    })
+}
+
+fn selected_seeds() -> Option<Range<u64>> {
+    let number = |text: &str| text.parse::<u64>().expect("a seed is a number");
+    if let Ok(seed) = env::var("SEED") {
+        return Some(number(&seed)..number(&seed) + 1);
+    }
+    let range = env::var("SEEDS").ok()?;
+    let (start, end) = range.split_once("..").expect("SEEDS is a range such as 0..500");
+    Some(number(start)..number(end))
+}
+
+fn selected_faults() -> Option<Vec<Fault>> {
+    let parse = |name: &str| {
+        let found = Fault::ALL.into_iter().find(|fault| format!("{fault:?}") == name);
+        found.unwrap_or_else(|| panic!("FAULTS contains {name}: choose from {:?}", Fault::ALL))
+    };
+    Some(env::var("FAULTS").ok()?.split_terminator(',').map(parse).collect())
+}
+
+fn explore(default_seeds: Range<u64>) {
+    let (seeds, faults) = (selected_seeds().unwrap_or(default_seeds), selected_faults().unwrap_or(Fault::ALL.into()));
+    let (mut counts, mut failures) = (BTreeMap::<_, u64>::new(), BTreeMap::<_, Vec<_>>::new());
+    for seed in seeds {
+        let outcome = simulate(seed, async || scenario::explore(&faults).await);
+        let writers = if outcome.counts.contains_key("clones") { " (beside a clone)" } else { "" };
+        for (rule, message) in outcome.violations {
+            failures.entry(format!("{rule}{writers}")).or_default().push((seed, message));
+        }
+        outcome.counts.into_iter().for_each(|(event, count)| *counts.entry(event).or_default() += count);
+    }
+    println!("exercised: {counts:?}");
+    for (rule, found) in &failures {
+        println!("violated: {rule}: seeds {:?}", Vec::from_iter(found.iter().map(|(seed, _)| seed)));
+        found.iter().take(3).for_each(|(seed, message)| println!("    SEED={seed}: {message}"));
+    }
+    assert!(failures.is_empty(), "these rules were violated: {:?}", failures.keys());
+    if selected_seeds().is_none() && selected_faults().is_none() {
+        EXPECTED_EVENTS.iter().for_each(|event| assert!(counts.contains_key(*event), "the seeds had no {event}"));
+    }
+}
+
+#[test]
+fn a_few_seeds_violate_no_rule() {
+    explore(0..20);
+}
+
+#[test]
+#[ignore = "slow: `cargo xtask test slow`"]
+fn thousands_of_seeds_violate_no_rule() {
+    explore(0..5_000);
+}
+
+#[test]
+fn a_seed_is_reproducible() {
+    for seed in 0..2 {
+        let [first, second] = [(); 2].map(|()| simulate(seed, async || scenario::explore(&Fault::ALL).await));
+        assert!(first.counts.contains_key("requests"));
+        assert_eq!((first.counts, first.ended), (second.counts, second.ended));
+    }
+}
+
+#[test]
+fn a_large_backlog_is_stored_in_objects_no_larger_than_a_part() {
+    assert_eq!(simulate(0, scenario::large_backlog).violations, BTreeMap::new());
+}
