@@ -72,13 +72,13 @@ impl ArchiveAssessment<'_> {
         Some(ArchiveError::Damaged(cause.to_owned()))
     }
 
-    /// Returns what retention may delete. See [`ArchiveListing::period_with_pauses`] for `pause_max_us`.
+    /// Returns what retention may delete. See [`ArchiveListing::period_with_pauses`] and [`ArchiveListing::expiry`].
     ///
     /// # Errors
     /// Fails if something has expired while timelines conflict. Either writer may be a copy, which must not delete the
     /// other's objects or the evidence of the conflict.
-    pub fn expiry(&self, keep_us: u64, pause_max_us: u64) -> Result<ArchiveExpiry, ArchiveError> {
-        let expiry = self.listed.expiry(self.listed.period_with_pauses(keep_us, pause_max_us), &self.usable);
+    pub fn expiry(&self, keep_us: u64, pause_max_us: u64, clock_us: u64) -> Result<ArchiveExpiry, ArchiveError> {
+        let expiry = self.listed.expiry(self.listed.period_with_pauses(keep_us, pause_max_us), &self.usable, clock_us);
         self.conflict.clone().filter(|_| !expiry.expired.is_empty()).map_or(Ok(expiry), Err)
     }
 }

@@ -37,7 +37,7 @@ fn listing(names: &[ArchiveName]) -> ArchiveListing {
 }
 
 fn expired(listing: &ArchiveListing, keep_us: u64) -> Vec<ArchiveName> {
-    listing.expiry(keep_us, &listing.intact()).expired
+    listing.expiry(keep_us, &listing.intact(), 0).expired
 }
 
 /// Asserts that retention keeps `kept` and removes `removed` in that order, and that a second pass removes nothing
@@ -202,6 +202,6 @@ fn a_listing_that_omits_any_names_expires_nothing_that_the_retention_period_need
 #[test]
 fn retention_names_the_objects_that_must_be_read_before_it_deletes() {
     let listing = listing(&[registers(1), base(2), segment(2, 4), registers(4), base(5), segment(4, 9), base(9)]);
-    let replacements = |hours| Vec::from_iter(listing.expiry(hours * HOUR, &listing).replacements);
+    let replacements = |hours| Vec::from_iter(listing.expiry(hours * HOUR, &listing, 0).replacements);
     assert_eq!([3, 6].map(replacements), [vec![registers(4), base(5)], vec![]]);
 }

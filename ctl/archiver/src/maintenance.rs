@@ -79,11 +79,16 @@ impl TimelineWriter<'_> {
         let interval = archiver.options.scan_every.min(longest);
         let mut read_back = BTreeMap::new();
         loop {
-            let ensured = self.ensure_window(&mut memory, copied).await;
+            let known = archiver.state().archive.clone();
+            let scanned = self.scan(&mut memory, &known).await.map(|found| self.adopt(found, &known.listing.names));
+            let is_scanned = scanned.is_ok();
+            let ensured = async { self.store_what_is_due(scanned?, copied).await }.await;
             let succeeded = archiver.report(ArchiverActivity::Base, ensured).is_some();
-            // Delete expired objects even if the previous step failed, because that failure may be caused by a full
-            // repository.
-            self.prune_if_due(&mut read_back).await;
+            // Delete expired objects even if an upload has failed, because the repository may be full. An earlier scan
+            // is no basis for that, because it lacks what other archivers have stored since.
+            if is_scanned {
+                self.prune_if_due(&mut read_back).await;
+            }
             self.check_histories(&mut memory).await;
             let scans = scans_per_log_listing(memory.objects, interval, longest);
             backoff =
@@ -188,11 +193,8 @@ impl TimelineWriter<'_> {
         state.archive.listing.names.contains(copy) && !state.archive.listing.has_failed_since(copy.time_us)
     }
 
-    /// Scans the repository. Then uploads a copy of the registers or a base snapshot if
-    /// one is due, or is needed to restore the latest state.
-    async fn ensure_window(&self, memory: &mut ScanMemory, copied: &RegisterCopy) -> Result<()> {
-        let known = self.archiver.state().archive.clone();
-        let is_base_due = self.adopt(self.scan(memory, &known).await?, &known.listing.names);
+    /// Uploads a copy of the registers or a base snapshot if one is due, or is needed to restore the latest state.
+    async fn store_what_is_due(&self, is_base_due: bool, copied: &RegisterCopy) -> Result<()> {
         if self.is_abandoned() {
             return Ok(());
         }

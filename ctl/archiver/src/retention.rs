@@ -8,7 +8,7 @@ use quorate_repository::FailureReason::{AccessDenied, Corrupt, DeletionRefused};
 use quorate_repository::Result;
 use quorate_repository::clock::Instant;
 
-use crate::clock::micros;
+use crate::clock::{micros, unix_us};
 use crate::shipping::TimelineWriter;
 use crate::status::ArchiverActivity;
 
@@ -36,7 +36,7 @@ impl TimelineWriter<'_> {
         let options = self.archiver.options;
         let pause_max_us = micros(options.base_every).saturating_mul(2).saturating_add(PAUSE_MARGIN_US);
         let ArchiveExpiry { expired, replacements } =
-            self.archiver.state().archive.assess().expiry(micros(options.keep_for), pause_max_us)?;
+            self.archiver.state().archive.assess().expiry(micros(options.keep_for), pause_max_us, unix_us())?;
         for name in Vec::from_iter(replacements.into_iter().filter(|name| !read_back.contains_key(name))) {
             match self.folder.read_back(name).await {
                 Ok(()) => drop(read_back.insert(name, Instant::now())),

@@ -12,7 +12,10 @@ use serde::{Deserialize, Serialize};
 /// the time of the restore, in microseconds since this epoch.
 pub(crate) const INCARNATION_EPOCH_US: u64 = 1_767_225_600_000_000;
 const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_micros(CLOCK_TOLERANCE_US.cast_signed());
-/// A backup is dated when its command starts, which can be this long before it reads a cluster that is being restored.
+/// A backup is dated before its attempts to read the cluster, during which a restore can replace the history.
+const FIRST_POINT_TOLERANCE: SignedDuration = SignedDuration::from_secs(5);
+/// A cluster that is restored in place serves the older history until the very moment of the restore, so any skew that
+/// the archiver tolerates would otherwise look like an overlap.
 const IN_PLACE_TOLERANCE: SignedDuration = SignedDuration::from_secs(30);
 
 /// Identifies a backup history, which is the lifetime of a cluster between two restores. Revisions are comparable only
@@ -34,12 +37,10 @@ impl HistoryId {
     /// Whether this restored history had already begun when the history `older` was last seen alive. It is then a copy
     /// of that cluster rather than its successor. `first_point` is the oldest point that this history still has.
     pub(crate) fn ran_beside(self, older: HistoryId, alive_at: Timestamp, first_point: Option<Timestamp>) -> bool {
-        // A cluster that is restored in place keeps its ID, and serves the older history until the restore is complete.
-        if self.cluster_id == older.cluster_id {
-            return first_point.is_some_and(|first| alive_at.duration_since(first) > IN_PLACE_TOLERANCE);
-        }
+        let tolerance = if self.cluster_id == older.cluster_id { IN_PLACE_TOLERANCE } else { CLOCK_TOLERANCE };
         let restored = timestamp(self.incarnation.saturating_add(INCARNATION_EPOCH_US));
-        alive_at.duration_since(first_point.map_or(restored, |first| first.min(restored))) > CLOCK_TOLERANCE
+        alive_at.duration_since(restored) > tolerance
+            || first_point.is_some_and(|first| alive_at.duration_since(first) > FIRST_POINT_TOLERANCE)
     }
 
     pub fn log_prefix(self) -> String {

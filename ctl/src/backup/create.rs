@@ -50,9 +50,9 @@ impl CreateBackupArgs {
         // Write the snapshot to a local file first. The member retains old state during the download, so the download
         // must not wait for slow object storage.
         let scratch = Scratch::create(&self.job.scratch_dir())?;
-        let (file, started) = (scratch.join("backup.db"), Timestamp::now());
+        let (file, cluster, started) = (scratch.join("backup.db"), connect(connection).await?, Timestamp::now());
         let name = self.name.clone().unwrap_or_else(|| BackupName::generate(started));
-        let manifest = BackupManifest::new(&name, &snapshot(connect(connection).await?, &file).await?, started);
+        let manifest = BackupManifest::new(&name, &snapshot(cluster, &file).await?, started);
         let history = manifest.history;
         // Remove abandoned uploads first, because they may occupy the space that this backup needs.
         let cleaned = repository.prune(&inventory, history, RetentionPolicy::default(), false).await;

@@ -60,10 +60,11 @@ impl ArchiveListing {
     }
 
     /// Returns the objects that no point in the last `keep_us` needs. Only the objects in `usable` can replace others.
-    pub fn expiry(&self, keep_us: u64, usable: &ArchiveListing) -> ArchiveExpiry {
+    /// The period ends with the archive. `clock_us` only shows which objects a wrong clock has dated in the future.
+    pub fn expiry(&self, keep_us: u64, usable: &ArchiveListing, clock_us: u64) -> ArchiveExpiry {
         let (chains, mut expiry) = (self.chains(), ArchiveExpiry::default());
         let Some(now_us) = chains.last().map(|chain| chain.end.time_us) else { return expiry };
-        let horizon_us = now_us.saturating_sub(keep_us);
+        let (horizon_us, now_us) = (now_us.saturating_sub(keep_us), now_us.max(clock_us));
         let (mut replacing, mut needed) = (Vec::new(), Vec::new());
         let mut timeline_ends: BTreeMap<_, _> = self.links().map(|name| (name.timeline, name.time_us)).collect();
         for chain in &chains {

@@ -26,7 +26,7 @@ fn listing(names: &[ArchiveName]) -> ArchiveListing {
 }
 
 fn expired(listing: &ArchiveListing, keep_us: u64) -> Vec<ArchiveName> {
-    listing.expiry(keep_us, &listing.intact()).expired
+    listing.expiry(keep_us, &listing.intact(), 0).expired
 }
 
 fn bases(listing: &ArchiveListing, target: RestoreTarget) -> Result<Vec<u64>, ArchiveError> {
@@ -159,7 +159,7 @@ fn a_concurrent_timeline_is_a_fallback_unless_it_conflicts() {
     assert_eq!([Latest, Revision(6)].map(|target| bases(&listing, target)), [Ok(vec![4]), Ok(vec![4, 3, 1])]);
     let archive = ArchiveEvidence { listing, conflicts: vec![[1, 2]], unreadable: Vec::new() };
     assert!(matches!(archive.assess().plans(Revision(2)), Err(ArchiveError::TwoWriters(_))));
-    assert_eq!([100, 1].map(|hours| archive.assess().expiry(hours * HOUR, u64::MAX).is_ok()), [true, false]);
+    assert_eq!([100, 1].map(|hours| archive.assess().expiry(hours * HOUR, u64::MAX, 0).is_ok()), [true, false]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use quorate_archive::{ChangePage, ChangeQuery, LogSegment};
 use quorate_backup::Backup;
 use quorate_proto::quorate::v1::LogMark;
 use quorate_repository::{
-    ArchiveReader, BackupManifest, HistoryId, HistoryWindow, Repository, RestorePoint, RestoreSelector, Result,
+    ArchiveReader, BackupManifest, HistoryId, HistoryWindow, ReplayScope, Repository, RestoreSelector, Result,
     RetentionPolicy, StoredBackup, Verifier, clock, write_backup,
 };
 
@@ -30,43 +30,30 @@ pub fn admits_missing_writes(warning: &str) -> bool {
 
 /// Writes a backup file, and returns the warnings.
 pub async fn fetch(repository: &Repository, selector: &RestoreSelector, path: &Path) -> Result<Vec<String>> {
-    let points = repository.restore_points().await?;
-    let is_latest = selector.to_revision.is_none() && selector.to_time.is_none();
-    let (history, revision, mut warnings) = match repository.select(&points, selector).await? {
-        RestorePoint::Backup(backup) => {
-            repository.download(&backup.manifest, path, |_, _| ()).await?;
-            (backup.manifest.history, backup.manifest.revision, points.warnings(backup, selector))
-        }
-        RestorePoint::Archive(history, target) => {
-            let last_backup = points.inventory.newest(history).ok().filter(|_| is_latest).map(|last| &last.manifest);
-            let contents = repository.replay(history, target, last_backup, path).await?.contents;
-            (history, contents.revision, contents.warnings)
-        }
-    };
-    warnings.extend(points.inventory.warnings());
-    warnings.extend(points.stranded_writes(history, revision).filter(|_| is_latest));
-    Ok(warnings)
+    Ok(repository.fetch(selector, path, |_| ()).await?.warnings)
 }
 
 pub async fn list(repository: &Repository) -> Result<Report> {
-    let mut points = repository.restore_points().await?;
-    let warnings = repository.exclude_unreadable(&mut points, None).await?;
+    let points = repository.survey(None).await?;
+    let warnings = points.archive_warnings(None);
     let is_usable = |backup: &&StoredBackup| points.inventory.is_complete(backup) && !backup.health.is_failed();
     let backups = points.inventory.backups.iter().filter(is_usable).map(identify).collect();
     Ok(Report { windows: points.intact_windows(), backups, warnings })
 }
 
 pub async fn verify(repository: &Repository, history: HistoryId, scratch: &Path) -> Result<Report> {
-    let (points, verifier) = (repository.restore_points().await?, Verifier::without_trial_restore(scratch.to_owned()));
-    let newest = points.inventory.of_history(history).next_back();
-    let mut backup = newest.map_or_else(|| points.inventory.newest(history), Ok)?.clone();
-    points.inventory.ensure_readable_since(backup.manifest.created_at, Some(history))?;
-    verifier.verify(repository, &mut backup, |_, _| ()).await?;
-    verifier.verify_archive(repository, &points, history).await?;
-    let mut points = repository.restore_points().await?;
-    let mut warnings = repository.exclude_unreadable(&mut points, Some(history)).await?;
-    warnings.extend(points.inventory.warnings());
-    Ok(Report { windows: Vec::from_iter(points.window(history)), backups: vec![identify(&backup)], warnings })
+    let (mut points, verifier) =
+        (repository.restore_points().await?, Verifier::without_trial_restore(scratch.to_owned()));
+    let mut backup = points.inventory.of_history(history).next_back().cloned();
+    if let Some(backup) = &mut backup {
+        points.inventory.ensure_readable_since(backup.manifest.created_at, Some(history))?;
+        verifier.verify(repository, backup, |_, _| ()).await?;
+    }
+    let verified = repository.verify_archive(&mut points, history, ReplayScope::Everything).await?;
+    let warnings = [verified.warnings, points.archive_warnings(Some(history)), points.inventory.warnings()].concat();
+    let report =
+        Report { windows: Vec::from_iter(verified.window), backups: backup.iter().map(identify).collect(), warnings };
+    verified.new_damage.map_or(Ok(report), Err)
 }
 
 pub async fn create(
@@ -83,15 +70,18 @@ pub async fn create(
     repository.prune(&inventory, history, RetentionPolicy::default(), false).await;
     let mut backup = repository.upload_or_prune(&file, manifest, policy, &mut Vec::new(), |_, _| ()).await?;
     verifier.verify(repository, &mut backup, |_, _| ()).await?;
-    let points = repository.restore_points().await?;
+    let mut points = repository.survey(Some(history)).await?;
+    points.ensure_one_writer(history)?;
     repository.prune_after(&backup, &points.inventory, policy).await;
-    verifier.verify_archive(repository, &points, history).await
+    repository.verify_archive(&mut points, history, ReplayScope::LatestState).await.map(drop)
 }
 
 pub async fn prune(repository: &Repository, policy: RetentionPolicy) -> Result<()> {
-    let points = repository.restore_points().await?;
+    let points = repository.survey(None).await?;
     repository.check_key(&points.inventory).await?;
-    let pruned = repository.prune(&points.inventory, points.history(None)?.unwrap_or_default(), policy, false).await;
+    let history = points.history(None)?.unwrap_or_default();
+    points.ensure_one_writer(history)?;
+    let pruned = repository.prune(&points.inventory, history, policy, false).await;
     pruned.failures.into_iter().next().map_or(Ok(()), Err)
 }
 
@@ -104,7 +94,8 @@ pub async fn changes(repository: &Repository, query: &ChangeQuery) -> Result<Vec
 
 /// Returns the position and the checkpoint from which a new replica starts, and its reader.
 pub async fn seed_replica(repository: &Repository, history: HistoryId) -> Result<(LogMark, Vec<u8>, ArchiveReader)> {
-    let (mut base, mut checkpoint) = (repository.archived_base(Some(history), u64::MAX).await?, Vec::new());
+    let (mut base, mut checkpoint) =
+        (repository.archived_base(Some(history), u64::MAX).await?.or_fallback().await?, Vec::new());
     while let Some(part) = base.next_part().await? {
         checkpoint.extend_from_slice(&part);
     }
@@ -112,5 +103,10 @@ pub async fn seed_replica(repository: &Repository, history: HistoryId) -> Result
 }
 
 pub async fn follow(reader: &mut ArchiveReader, position: LogMark) -> Result<Option<LogSegment>> {
-    reader.segment_after(position.index).await
+    reader.segment_after(position).await
+}
+
+/// Returns the history for which a replica of `followed` halts.
+pub async fn successor(repository: &Repository, followed: HistoryId) -> Result<Option<HistoryId>> {
+    repository.successor(followed, &repository.later_histories(followed).await?).await
 }

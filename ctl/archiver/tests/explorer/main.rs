@@ -92,12 +92,6 @@ fn a_few_seeds_violate_no_rule() {
 }
 
 #[test]
-#[ignore = "slow: `cargo xtask test slow`"]
-fn thousands_of_seeds_violate_no_rule() {
-    explore(0..5_000);
-}
-
-#[test]
 fn a_seed_is_reproducible() {
     for seed in 0..2 {
         let [first, second] = [(); 2].map(|()| simulate(seed, async || scenario::explore(&Fault::ALL).await));

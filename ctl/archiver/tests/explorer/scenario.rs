@@ -272,6 +272,7 @@ impl Scenario {
         self.archivers.iter().for_each(|running| world(|w| w.note_seen_damage(running.process)));
         settle().await;
         self.check_status().await;
+        users::check_successor().await;
         if world(|w| w.objects.values().all(|object| object.damaged.is_none() || object.is_damage_seen)) {
             check_latest().await;
         }
@@ -342,7 +343,7 @@ async fn check_latest() {
 fn begin() -> Scenario {
     world(|w| {
         (w.keep_for, w.keep) = (w.rng.u64(5..=12) * DAY, w.rng.usize(1..=2));
-        (w.page_size, w.is_encrypted) = ([5, 12, 1_000, 1_000, 1_000][w.rng.usize(..5)], w.rng.u8(..8) == 0);
+        (w.page_size, w.is_encrypted) = ([3, 6, 1_000, 1_000, 1_000][w.rng.usize(..5)], w.rng.u8(..8) == 0);
         w.clusters.push(Cluster::new());
     });
     Scenario { archivers: vec![RunningArchiver::start(0)], replica: None }

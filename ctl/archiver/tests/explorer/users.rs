@@ -27,7 +27,10 @@ pub fn scratch() -> TempDir {
 
 pub fn connect(process: usize) -> Repository {
     let key = world(|w| w.is_encrypted).then_some(&[b'k'; 44][..]);
-    Repository::in_process(HttpClient::new(Storage(process)), key).expect("the configuration is valid")
+    let repository =
+        Repository::in_process(HttpClient::new(Storage(process)), key).expect("the configuration is valid");
+    // With small pages, even these archives are summarized.
+    repository.with_page_size(world(|w| w.page_size))
 }
 
 pub async fn until_crash<T>(process: usize, work: impl Future<Output = T>) -> Option<T> {
@@ -197,6 +200,15 @@ pub async fn undo() {
     };
     for page in run(process, commands::changes(&connect(process), &query)).await.unwrap_or_default() {
         world(|w| w.check_changes(&page));
+    }
+}
+
+/// Checks, while the primary archives and the storage is calm, that only the replicas of a replaced cluster halt.
+pub async fn check_successor() {
+    let (process, first, primary) = (start("replica"), world(|w| w.clusters[0].history), primary_history());
+    let Ok(found) = run(process, commands::successor(&connect(process), first)).await else { return };
+    if found != Some(primary).filter(|primary| *primary != first) {
+        world(|w| w.violate("a replica halts only for a successor", format!("p{process} found {found:?}")));
     }
 }
 

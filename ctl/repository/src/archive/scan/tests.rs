@@ -50,7 +50,7 @@ async fn scanning_and_pruning_stay_correct_when_the_archive_listing_is_summarize
     assert_eq!(revisions(&listing), [(1, 2), (500, last)]);
 
     let expired =
-        ArchiveListing { names: listing.expiry(SEGMENTS - 700, &listing.intact()).expired.into_iter().collect() };
+        ArchiveListing { names: listing.expiry(SEGMENTS - 700, &listing.intact(), 0).expired.into_iter().collect() };
     folder.delete_expired(&expired).await.unwrap();
     let remaining = scan(None).await;
     assert_eq!((revisions(&remaining.listing), remaining.objects as u64), (vec![(500, last)], SEGMENTS - 499 + 2));
