@@ -349,6 +349,18 @@ mod tests {
     use super::*;
     use crate::envelope::Keyring;
 
+    #[test]
+    fn a_backup_keeps_its_time_when_the_repository_is_copied() {
+        let copied = Timestamp::from_second(900).unwrap();
+        for (name, file, second) in
+            [("a", "verified-7000", 7), ("19700101T000004Z-00ff", "part-0", 5), ("a", "part-0", 900)]
+        {
+            let path = |file| format!("{}/{name}/1/{file}", HistoryId::default().backups_prefix());
+            let objects = [MANIFEST, file].map(|file| StoredObject { path: path(file), size: 1, modified: copied });
+            assert_eq!(folders(HistoryId::default(), &objects)[0].stored_at().as_second(), second);
+        }
+    }
+
     #[tokio::test]
     async fn a_listed_manifest_that_is_not_found_counts_as_unreadable() {
         let dir = tempfile::tempdir().unwrap();

@@ -161,6 +161,7 @@ pub static PARTS: &[TestPart] = {
         full("soak", Code, &[], |_| suite::soak_suite(&optimized()?)),
         full("replicas", Code, &[Tests], TestRun::ignored_tests),
         full("simulation-long", Package("quorate-sim"), &[], |_| xtask(&["sim", "--seeds", "10000"])),
+        full("repository-long", Package("quorate-archiver"), &[], |_| repository_explorer()),
         full("raft-search", Package("quorate-spec"), &[Tests], TestRun::ignored_tests),
         full("mutants", Code, &[], |_| xtask(&["mutants"])),
         full("guard-mutants", Code, &[], |_| guard_mutants::run()),
@@ -211,6 +212,15 @@ fn on_kind(programs: &Programs, shard: Option<&str>) -> Result<()> {
 
 fn xtask(args: &[&str]) -> Result<()> {
     cmd::run(cmd::xtask().args(args))
+}
+
+fn repository_explorer() -> Result<()> {
+    for (test, variable, value) in [("the_seeds", "SEEDS", "0..5000"), ("large::", "SEGMENTS", "9500000")] {
+        let mut cargo = cmd::cargo();
+        cargo.args(["test", "--locked", "--profile=optimized", "--package=quorate-archiver", "--test=explorer"]);
+        cmd::run(cargo.args(["--", "--nocapture", test]).env(variable, value))?;
+    }
+    Ok(())
 }
 
 fn simulation(run: &TestRun) -> Result<()> {

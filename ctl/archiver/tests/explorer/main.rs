@@ -4,8 +4,10 @@
 //! only those faults, and `FAULTS=` allows none. Two traces of a seed differ only in the random folder names of backups
 //! and in the real durations that error messages contain.
 
+mod cases;
 mod cluster;
 mod commands;
+mod large;
 mod objects;
 mod oracle;
 mod scenario;
@@ -46,6 +48,15 @@ fn simulate(seed: u64, scenario: impl AsyncFnOnce() + Send) -> Outcome {
     })
 }
 
+/// Runs a fixed scenario, in which the oracle must find no violation.
+fn run_case(scenario: impl AsyncFnOnce() + Send) {
+    let outcome = simulate(0, async || {
+        world(|w| (w.keep_for, w.keep, w.page_size) = (world::BASE_EVERY, 2, 1_000));
+        scenario().await;
+    });
+    assert_eq!(outcome.violations, BTreeMap::new());
+}
+
 fn selected_seeds() -> Option<Range<u64>> {
     let number = |text: &str| text.parse::<u64>().expect("a seed is a number");
     if let Ok(seed) = env::var("SEED") {
@@ -64,8 +75,9 @@ fn selected_faults() -> Option<Vec<Fault>> {
     Some(env::var("FAULTS").ok()?.split_terminator(',').map(parse).collect())
 }
 
-fn explore(default_seeds: Range<u64>) {
-    let (seeds, faults) = (selected_seeds().unwrap_or(default_seeds), selected_faults().unwrap_or(Fault::ALL.into()));
+#[test]
+fn the_seeds_violate_no_rule() {
+    let (seeds, faults) = (selected_seeds().unwrap_or(0..20), selected_faults().unwrap_or(Fault::ALL.into()));
     let (mut counts, mut failures) = (BTreeMap::<_, u64>::new(), BTreeMap::<_, Vec<_>>::new());
     for seed in seeds {
         let outcome = simulate(seed, async || scenario::explore(&faults).await);
@@ -87,11 +99,6 @@ fn explore(default_seeds: Range<u64>) {
 }
 
 #[test]
-fn a_few_seeds_violate_no_rule() {
-    explore(0..20);
-}
-
-#[test]
 fn a_seed_is_reproducible() {
     for seed in 0..2 {
         let [first, second] = [(); 2].map(|()| simulate(seed, async || scenario::explore(&Fault::ALL).await));
@@ -102,5 +109,5 @@ fn a_seed_is_reproducible() {
 
 #[test]
 fn a_large_backlog_is_stored_in_objects_no_larger_than_a_part() {
-    assert_eq!(simulate(0, scenario::large_backlog).violations, BTreeMap::new());
+    run_case(scenario::large_backlog);
 }

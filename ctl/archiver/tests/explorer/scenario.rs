@@ -27,7 +27,7 @@ fn below(limit: u64) -> u64 {
 }
 
 /// Lets time pass at once. It first waits for the requests in flight, which would otherwise time out.
-async fn skip(micros: u64) {
+pub async fn skip(micros: u64) {
     let deadline = now() + 2 * MINUTE;
     while world(|w| Arc::strong_count(&w.in_flight) > 1) && now() < deadline {
         sleep(SECOND / 2).await;
@@ -37,12 +37,12 @@ async fn skip(micros: u64) {
 }
 
 /// Outlasts any backoff, and then leaves time for a scan and its repairs.
-async fn settle() {
+pub async fn settle() {
     skip(3 * MINUTE).await;
     sleep(12 * SECOND).await;
 }
 
-async fn write(id: usize) {
+pub async fn write(id: usize) {
     sleep(1 + below(SECOND)).await;
     world(|w| {
         let cluster = &mut w.clusters[id];
@@ -102,14 +102,14 @@ impl World {
     }
 }
 
-struct RunningArchiver {
+pub struct RunningArchiver {
     cluster: usize,
     process: usize,
-    archiver: Rc<Archiver>,
+    pub archiver: Rc<Archiver>,
 }
 
 impl RunningArchiver {
-    fn start(cluster: usize) -> RunningArchiver {
+    pub fn start(cluster: usize) -> RunningArchiver {
         let options = ArchiveOptions {
             max_lag: Duration::from_secs(10),
             idle_every: None,
@@ -133,8 +133,8 @@ impl RunningArchiver {
 }
 
 #[derive(Default)]
-struct Scenario {
-    archivers: Vec<RunningArchiver>,
+pub struct Scenario {
+    pub archivers: Vec<RunningArchiver>,
     replica: Option<Replica>,
 }
 
@@ -145,7 +145,7 @@ impl Scenario {
         }
     }
 
-    fn stop_cluster(&mut self, cluster: usize) {
+    pub fn stop_cluster(&mut self, cluster: usize) {
         for running in self.archivers.extract_if(.., |running| running.cluster == cluster) {
             world(|w| w.kill(running.process));
         }
@@ -340,17 +340,17 @@ async fn check_latest() {
     });
 }
 
-fn begin() -> Scenario {
-    world(|w| {
-        (w.keep_for, w.keep) = (w.rng.u64(5..=12) * DAY, w.rng.usize(1..=2));
-        (w.page_size, w.is_encrypted) = ([3, 6, 1_000, 1_000, 1_000][w.rng.usize(..5)], w.rng.u8(..8) == 0);
-        w.clusters.push(Cluster::new());
-    });
+pub fn begin() -> Scenario {
+    world(|w| w.clusters.push(Cluster::new()));
     Scenario { archivers: vec![RunningArchiver::start(0)], replica: None }
 }
 
 /// Each seed enables only a few of the `allowed` faults, because with all of them hardly any command would succeed.
 pub async fn explore(allowed: &[Fault]) {
+    world(|w| {
+        (w.keep_for, w.keep) = (w.rng.u64(5..=12) * DAY, w.rng.usize(1..=2));
+        (w.page_size, w.is_encrypted) = ([3, 6, 1_000, 1_000, 1_000][w.rng.usize(..5)], w.rng.u8(..8) == 0);
+    });
     let mut scenario = begin();
     let mut faults: Vec<_> = (0..below(5)).filter_map(|_| world(|w| w.rng.choice(allowed).copied())).collect();
     // These faults have lasting effects, so they are combined with the others more often.

@@ -108,7 +108,7 @@ impl HttpService for Storage {
         let method = if path.is_empty() { "LIST" } else { head.method.as_str() };
         let in_flight = world(|w| w.in_flight.clone());
         if world(|w| w.processes[process].private_bucket.is_none()) {
-            sleep(world(|w| w.rng.u64(1_000..40_000))).await;
+            sleep(world(|w| w.delay + w.rng.u64(1_000..40_000))).await;
         }
         if world(|w| w.processes[process].has_crashed) {
             drop(in_flight);
@@ -158,11 +158,13 @@ impl World {
     fn choose_fault(&mut self, process: usize, method: &str, path: &str) -> Option<Fault> {
         self.count("requests");
         let (process, object) = (&mut self.processes[process], self.objects.get_mut(path));
-        let (fault, _) = *self.faults.iter().find(|(fault, percent)| {
+        process.listings += u64::from(method == "LIST");
+        let drawn = self.faults.iter().find(|(fault, percent)| {
             process.private_bucket.is_none()
                 && fault.applies_to(method, object.as_deref())
                 && self.rng.u64(..100) < *percent
-        })?;
+        });
+        let fault = drawn.map(|(fault, _)| *fault).or_else(|| self.rule.as_mut()?(method, path))?;
         if let Some(object) = object {
             object.was_misread |= matches!(fault, FalseNoSuchKey | FlipOnce);
         }

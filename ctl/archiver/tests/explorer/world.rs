@@ -14,6 +14,9 @@ use crate::time::{DAY, now};
 
 pub const BASE_EVERY: u64 = 7 * DAY;
 
+/// Chooses the fault of a request from its method and path.
+type FaultRule = Box<dyn FnMut(&str, &str) -> Option<Fault>>;
+
 thread_local! {
     static WORLD: RefCell<World> = RefCell::default();
 }
@@ -35,6 +38,7 @@ pub struct Outcome {
 pub struct Process {
     pub cluster: usize,
     pub has_crashed: bool,
+    pub listings: u64,
     pub crash: Arc<Notify>,
     /// How many listings have silently omitted each object.
     pub omitted: BTreeMap<String, u32>,
@@ -61,6 +65,9 @@ pub struct World {
     pub objects: Objects,
     /// The current faults of requests, each with its probability in percent.
     pub faults: Vec<(Fault, u64)>,
+    pub rule: Option<FaultRule>,
+    /// The time that is added to every request.
+    pub delay: u64,
     /// The objects that all listings currently omit.
     pub hidden: BTreeSet<String>,
     /// Each request in flight holds a reference.

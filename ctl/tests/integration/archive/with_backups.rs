@@ -119,6 +119,8 @@ async fn damage_found_by_verification_makes_the_archiver_store_a_new_base() {
         put(&client, key).await;
     }
     archiver.terminate();
+    let verified = rig.succeed("verify");
+    assert!(verified["verifiedWindow"] == verified["window"] && verified["window"]["toRevision"] == 4, "{verified}");
     fs::write(&rig.objects("-3.after-")[0], "damaged").unwrap();
     rig.succeed(&format!("create --endpoints {}", cluster.endpoints().join(",")));
     assert_eq!(rig.succeed("list")["window"]["toRevision"], 2);
