@@ -186,6 +186,12 @@ impl ArchiveListing {
         ArchiveName::newest(self.links()).map(|name| name.revision)
     }
 
+    /// The first and the last object that show the latest revision.
+    pub fn last_change_and_end(&self) -> Option<[ArchiveName; 2]> {
+        let end = *ArchiveName::newest(self.links())?;
+        Some([*self.links().find(|name| name.revision == end.revision)?, end])
+    }
+
     /// The last base or segment in the timeline of `name`.
     fn last_of(&self, name: ArchiveName) -> ArchiveName {
         let later = self.names.range(name..).take_while(|other| other.timeline == name.timeline);

@@ -105,8 +105,8 @@ impl LogSegment {
         Ok(())
     }
 
-    /// Removes the entries and log marks up to the last mark within `bytes_max`, and returns them as a complete segment.
-    /// A segment can end only at a mark, so the result always reaches the first one.
+    /// Removes the entries and log marks up to the last mark within `bytes_max`, and returns them as a complete
+    /// segment. A segment can end only at a mark, so the result always reaches the first one.
     pub fn seal(&mut self, bytes_max: usize) -> LogSegment {
         let (mut bytes, mut entries) = (0, self.entries.iter().peekable());
         let fits = |mark: &&LogMark| {

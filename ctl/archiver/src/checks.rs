@@ -75,7 +75,7 @@ impl TimelineWriter<'_> {
 
     /// Leaves the timeline if another archiver has added a segment to it that is not part of this cluster's log. That
     /// happens if a copy of the cluster's volumes starts while the archive still ends before the copy was made.
-    async fn check_other_segments(&self, known: &ArchiveListing, listing: &ArchiveListing) {
+    pub(crate) async fn check_other_segments(&self, known: &ArchiveListing, listing: &ArchiveListing) {
         let own: BTreeSet<_> = locked(&self.uploads).keys().copied().collect();
         let is_foreign = |name: &&ArchiveName| {
             name.timeline == self.timeline
@@ -88,7 +88,7 @@ impl TimelineWriter<'_> {
             && let Ok(segment) = self.folder.segment(name).await
             && self
                 .archiver
-                .check_continues(self.folder.history, segment.end())
+                .check_continues(self.folder.history, &segment)
                 .await
                 .is_err_and(|error| error.reason == LogDiverged)
         {

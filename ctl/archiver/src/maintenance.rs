@@ -131,7 +131,8 @@ impl TimelineWriter<'_> {
     }
 
     /// Returns true if no new base snapshot is due, the first base of the restore window still exists, the latest state
-    /// can still be restored, and no other timeline has begun. Only the newest base and the objects after it are listed.
+    /// can still be restored, and no other timeline has begun. Only the newest base and the objects after it are
+    /// listed.
     async fn needs_no_repair(&self, log: &mut LogScanner, copied: &RegisterCopy) -> Result<bool> {
         let (restorable, shipped) = (self.archiver.state().archive.assess().usable, self.shipped.borrow().index);
         let base_every_us = micros(self.archiver.options.base_every);
@@ -149,6 +150,7 @@ impl TimelineWriter<'_> {
         }
         let uploads = std::mem::take(&mut *locked(&self.uploads));
         let tail = log.scan(&self.folder, Some(plan.base), &uploads).await?.listing;
+        self.check_other_segments(&restorable, &tail).await;
         let has_new_timeline =
             tail.timelines().last().map(|span| span.number()) > restorable.timelines().last().map(|span| span.number());
         Ok(!has_new_timeline

@@ -35,8 +35,15 @@ impl TimelineWriter<'_> {
     async fn prune(&self, read_back: &mut BTreeMap<ArchiveName, Instant>) -> Result<()> {
         let options = self.archiver.options;
         let pause_max_us = micros(options.base_every).saturating_mul(2).saturating_add(PAUSE_MARGIN_US);
-        let ArchiveExpiry { expired, replacements } =
-            self.archiver.state().archive.assess().expiry(micros(options.keep_for), pause_max_us, unix_us())?;
+        let (keep_us, mut archive) = (micros(options.keep_for), self.archiver.state().archive.clone());
+        let ArchiveExpiry { mut expired, mut replacements } =
+            archive.assess().expiry(keep_us, pause_max_us, unix_us())?;
+        if expired.is_empty() && !std::mem::take(&mut archive.unreadable).is_empty() {
+            // A readable base normally follows the unreadable ones within one period. If none has, try to read them, so
+            // that the status reports why nothing expires.
+            let overdue_us = keep_us.saturating_mul(2).saturating_add(pause_max_us);
+            ArchiveExpiry { expired, replacements } = archive.assess().expiry(overdue_us, pause_max_us, unix_us())?;
+        }
         for name in Vec::from_iter(replacements.into_iter().filter(|name| !read_back.contains_key(name))) {
             match self.folder.read_back(name).await {
                 Ok(()) => drop(read_back.insert(name, Instant::now())),

@@ -26,8 +26,8 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use quorate_archive::{ArchiveEvidence, ArchiveListing, ArchiveName};
-use quorate_proto::quorate::v1::LogMark;
+use quorate_archive::{ArchiveEvidence, ArchiveListing, ArchiveName, LogSegment};
+use quorate_proto::quorate::v1::{LogMark, ReadLogResponse};
 use quorate_repository::FailureReason::{AccessDenied, LogDiverged, LogGap};
 use quorate_repository::clock::{Instant, sleep, timeout};
 use quorate_repository::{ArchiveFolder, HistoryId, RepositoryError, Result};
@@ -150,6 +150,7 @@ impl Archiver {
         state.gaps += u64::from(state.needs_base && !archive.listing.bases().is_empty());
         (state.history, state.archive, state.is_scanned, state.wants_base) =
             (Some(history), archive, false, has_older_key);
+        state.timeline = timeline;
         Ok(TimelineWriter::new(self, folder, timeline, start))
     }
 
@@ -161,18 +162,22 @@ impl Archiver {
         listing: &ArchiveListing,
         ended: Option<TimelineEnd>,
     ) -> Result<StartingPoint> {
-        let (mut ends, mut obstacle) = (Vec::from_iter(listing.timelines().iter().map(|span| span.last)), None);
+        let (mut spans, mut obstacle) = (listing.timelines(), None);
         for _ in 0..TIMELINES_TRIED_MAX {
-            let Some(end) = ArchiveName::newest(&ends).copied() else { break };
-            ends.retain(|other| *other != end);
+            let Some(end) = ArchiveName::newest(spans.iter().map(|span| &span.last)).copied() else { break };
+            // Continuing a timeline that had ended before this one began would make the two look concurrent.
+            let tried = spans.iter().copied().find(|span| span.last == end);
+            spans.retain(|other| tried.is_some_and(|tried| tried.is_concurrent_with(other)));
             if ended.is_some_and(|left| {
                 (left.history, left.timeline) == (folder.history, end.timeline) && left.index >= end.index
             }) {
                 break;
             }
             let checked = async {
-                let mark = folder.log_at(listing, end.timeline, end.index).await?.end();
-                self.check_continues(folder.history, mark).await.map(|()| LogMark { complete_us: end.time_us, ..mark })
+                let segment = folder.log_at(listing, end.timeline, end.index).await?;
+                self.check_continues(folder.history, &segment)
+                    .await
+                    .map(|()| LogMark { complete_us: end.time_us, ..segment.end() })
             };
             match checked.await {
                 Ok(after) => return Ok(StartingPoint::Resume { timeline: end.timeline, after }),
@@ -186,18 +191,37 @@ impl Archiver {
         Ok(StartingPoint::NewTimeline(obstacle))
     }
 
-    /// Fails with `LogGap` or `LogDiverged` if no member can supply the log after `mark`.
-    pub(crate) async fn check_continues(&self, history: HistoryId, mark: LogMark) -> Result<()> {
-        let mut stop = |_, _| Ok(ControlFlow::Break(()));
-        if self.source.log_after(history, mark, READ_TIMEOUT, &mut stop).await.is_ok() {
-            return Ok(());
-        }
-        // A slow member may have the entries.
-        self.source.log_end(true).await?;
-        let checked = self.source.log_after(history, mark, READ_TIMEOUT, &mut stop).await;
-        if checked.as_ref().is_err_and(|error| error.reason == LogDiverged) {
-            self.state().retention_due = Some(Instant::now() + OTHER_WRITER_WAIT);
-        }
-        checked.map(drop)
+    /// Fails with `LogDiverged` if `segment` is not part of the cluster's log, and with `LogGap` if no member can
+    /// supply the entries after it.
+    pub(crate) async fn check_continues(&self, history: HistoryId, segment: &LogSegment) -> Result<()> {
+        let checked = async {
+            let mut stop = |_, _| Ok(ControlFlow::Break(()));
+            if self.source.log_after(history, segment.end(), READ_TIMEOUT, &mut stop).await.is_err() {
+                // A slow member may have the entries.
+                self.source.log_end(true).await?;
+                self.source.log_after(history, segment.end(), READ_TIMEOUT, &mut stop).await.map(drop)?;
+            }
+            // A member that has restarted can compare only the term, which two copies of a cluster often share.
+            let differs = || LogDiverged.error("the archive has other entries than the cluster");
+            let mut own = LogSegment::after(segment.start);
+            let mut collect = |message: ReadLogResponse, _| {
+                own.extend(message.entries, &message.marks).map_err(|_| differs())?;
+                Ok(if own.entries.len() < segment.entries.len() {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                })
+            };
+            match self.source.log_after(history, segment.start, READ_TIMEOUT, &mut collect).await {
+                Err(error) if error.reason != LogGap => Err(error),
+                _ if own.contradicts(segment) => Err(differs()),
+                _ => Ok(()),
+            }
+        };
+        checked.await.inspect_err(|error| {
+            if error.reason == LogDiverged {
+                self.state().retention_due = Some(Instant::now() + OTHER_WRITER_WAIT);
+            }
+        })
     }
 }

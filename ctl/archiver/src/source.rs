@@ -21,8 +21,8 @@ pub trait ArchivedCluster: Debug + Send + Sync {
     /// Returns the cluster's history and the end of its log.
     fn log_end(&self, waits_for_all_members: bool) -> BoxFuture<'_, Result<(HistoryId, LogMark)>>;
 
-    /// Passes the log after `after` to `receive`, until it ends or `receive` returns `Break`. Fails with `LogGap` if the
-    /// cluster has discarded those entries, and with `LogDiverged` if `after` is not a state of this cluster.
+    /// Passes the log after `after` to `receive`, until it ends or `receive` returns `Break`. Fails with `LogGap` if
+    /// the cluster has discarded those entries, and with `LogDiverged` if `after` is not a state of this cluster.
     fn log_after<'a>(
         &'a self,
         history: HistoryId,

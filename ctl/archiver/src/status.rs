@@ -24,6 +24,7 @@ pub(crate) enum ArchiverActivity {
 #[derive(Debug, Default)]
 pub(crate) struct ArchiverState {
     pub history: Option<HistoryId>,
+    pub timeline: u64,
     /// The result of the last scan, and the objects that were stored since.
     pub archive: ArchiveEvidence,
     /// Until the first scan, `archive` is only a listing, which is not enough to report a window.
@@ -78,6 +79,9 @@ pub struct ArchiverStatus {
 impl ArchiverState {
     pub fn status(&self, uptime: Duration, max_lag: Duration) -> ArchiverStatus {
         let mut assessment = self.archive.assess();
+        // Another timeline may be a clone's, so it is reported only until this archiver has a window of its own.
+        assessment.usable.names.retain(|name| name.timeline == self.timeline);
+        assessment.windows.extend(assessment.usable.windows());
         let window = self
             .history
             .zip(assessment.windows.pop().filter(|_| self.is_scanned))

@@ -9,7 +9,7 @@ use quorate_client::{Client, ClientConfig};
 use quorate_proto::quorate::v1::replica_source::Kind;
 use quorate_proto::quorate::v1::replica_status::Role;
 use quorate_proto::quorate::v1::{LogMark, ReplicaSource, ReplicaStatus};
-use quorate_repository::{ArchivedBase, HistoryId, Repository};
+use quorate_repository::{ArchivedBase, HistoryId, HistorySuccession, Repository};
 use tokio::sync::OnceCell;
 
 use crate::failure::{FollowError, FollowReason, FollowReasonExt};
@@ -94,7 +94,10 @@ impl LogSource {
                     Some(followed) if chosen.is_none_or(|chosen| chosen == followed) => {
                         let later = repository.later_histories(followed).await?;
                         let candidates = if chosen.is_some() { &[][..] } else { &later };
-                        repository.successor(followed, candidates).await?.unwrap_or(followed)
+                        match repository.succession(followed, candidates).await? {
+                            HistorySuccession::ReplacedBy(successor) => successor,
+                            HistorySuccession::Current | HistorySuccession::OutlivedBy(_) => followed,
+                        }
                     }
                     _ => supported(repository.archived_base(*chosen, seed_before_us).await?)?.history,
                 };

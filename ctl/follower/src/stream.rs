@@ -19,6 +19,7 @@ use quorate_proto::quorate::v1::replica_status::{Halt, Role};
 use quorate_proto::quorate::v1::{
     CommittedEntry, LogMark, ReadLogResponse, ReplicaApplyRequest, ReplicaPosition, ReplicaSource,
 };
+use quorate_repository::HistorySuccession::{Current, OutlivedBy, ReplacedBy};
 use quorate_repository::{ArchiveReader, HistoryId, Repository};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -239,7 +240,7 @@ impl<'a> LogStream<'a> {
     async fn read_archive(&self, repository: &Repository, is_pinned: bool) -> (FollowError, Halt) {
         let followed = history_of(self.id);
         let (mut archive, mut polling) = (repository.archive_reader(followed), ArchivePolling::default());
-        let (mut previous, mut copies) = (None, Vec::new());
+        let (mut previous, mut copies, mut succession) = (None, Vec::new(), Current);
         loop {
             let mut result = self.read_segments(&mut archive).await;
             let has_writes = std::mem::take(&mut locked(&self.state).has_new_writes);
@@ -248,21 +249,21 @@ impl<'a> LogStream<'a> {
             if result.is_ok() && polling.is_history_check_due(is_silent) {
                 let checked = async {
                     let later = repository.later_histories(followed).await?;
-                    let may_be_replaced = !is_pinned && is_silent;
-                    Ok((repository.successor(followed, if may_be_replaced { &later } else { &[] }).await?, later))
-                };
-                match checked.await {
-                    Ok((Some(found), _)) => return changed(followed, found),
-                    Ok((None, later)) => {
-                        for copy in later.iter().filter(|copy| !copies.contains(*copy)) {
-                            note(&format!(
-                                "warning: the repository also has the restored copy {copy}; still following {followed}"
-                            ));
-                        }
-                        copies = later;
+                    if is_silent && !is_pinned && (succession == Current || later != copies) {
+                        succession = repository.succession(followed, &later).await?;
                     }
-                    Err(error) => result = Err(error),
-                }
+                    for copy in later.iter().filter(|copy| !copies.contains(*copy)) {
+                        note(&format!("warning: the repository also has {copy}, a restored copy of the source"));
+                    }
+                    copies = later;
+                    Ok(false)
+                };
+                result = checked.await;
+            }
+            match succession {
+                ReplacedBy(found) => return changed(followed, found),
+                OutlivedBy(copy) if is_silent => result = result.and(Err(outlived(followed, copy))),
+                _ => succession = Current,
             }
             let earlier = std::mem::replace(&mut previous, result.as_ref().err().map(|error| error.reason));
             match result {
@@ -405,6 +406,12 @@ impl<'a> LogStream<'a> {
             }
         }
     }
+}
+
+fn outlived(followed: HistoryId, copy: HistoryId) -> FollowError {
+    FollowReason::SourceUnavailable.error(format!(
+        "source: history {followed} is no longer being archived: check its archiver, or, if the restored copy {copy} has replaced it, name that with --history"
+    ))
 }
 
 fn changed(followed: HistoryId, found: HistoryId) -> (FollowError, Halt) {

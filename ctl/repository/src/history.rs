@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 /// The epoch of incarnation numbers, 2026-01-01, in Unix microseconds. The incarnation of a restored backup history is
 /// the time of the restore, in microseconds since this epoch.
 pub(crate) const INCARNATION_EPOCH_US: u64 = 1_767_225_600_000_000;
+/// Allows for stopping an idle original after its successor has started, and for small clock errors.
+const LAST_UPLOAD_GRACE_US: u64 = 300_000_000;
 const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_micros(CLOCK_TOLERANCE_US.cast_signed());
 /// A backup is dated before its attempts to read the cluster, during which a restore can replace the history.
 const FIRST_POINT_TOLERANCE: SignedDuration = SignedDuration::from_secs(5);
@@ -34,13 +36,25 @@ impl HistoryId {
         HistoryId { dataset_id: origin.dataset_id, incarnation: origin.incarnation, cluster_id: origin.cluster_id }
     }
 
-    /// Whether this restored history had already begun when the history `older` was last seen alive. It is then a copy
-    /// of that cluster rather than its successor. `first_point` is the oldest point that this history still has.
-    pub(crate) fn ran_beside(self, older: HistoryId, alive_at: Timestamp, first_point: Option<Timestamp>) -> bool {
+    /// Whether this restored history ran beside the history `older` instead of succeeding it. `older` first showed its
+    /// last revision at `changed_at`, and stored its last object at `alive_at`. `first_point` is the oldest point that
+    /// this history still has.
+    pub(crate) fn ran_beside(
+        self,
+        older: HistoryId,
+        [changed_at, alive_at]: [Timestamp; 2],
+        first_point: Option<Timestamp>,
+    ) -> bool {
         let tolerance = if self.cluster_id == older.cluster_id { IN_PLACE_TOLERANCE } else { CLOCK_TOLERANCE };
         let restored = timestamp(self.incarnation.saturating_add(INCARNATION_EPOCH_US));
-        alive_at.duration_since(restored) > tolerance
+        changed_at.duration_since(restored) > tolerance
+            || alive_at > self.end_of_handover()
             || first_point.is_some_and(|first| alive_at.duration_since(first) > FIRST_POINT_TOLERANCE)
+    }
+
+    /// The time until which the cluster that this restored history replaces may still upload.
+    pub(crate) fn end_of_handover(self) -> Timestamp {
+        timestamp(self.incarnation.saturating_add(INCARNATION_EPOCH_US + LAST_UPLOAD_GRACE_US))
     }
 
     pub fn log_prefix(self) -> String {

@@ -243,8 +243,8 @@ impl Repository {
         let bytes =
             match if folder.manifest().is_some() { self.get(&path).await.map(Some) } else { self.find(&path).await } {
                 Ok(Some(bytes)) => bytes,
-                // S3 denies the read of an absent object if listing is allowed only below a prefix. The denial shows the
-                // absence if another object of the folder can be read.
+                // S3 denies the read of an absent object if listing is allowed only below a prefix. The denial shows
+                // the absence if another object of the folder can be read.
                 Err(error) if error.reason == AccessDenied && folder.manifest().is_none() => {
                     self.probe(&folder.objects[0].path).await?;
                     return if self.find(&path).await.is_err_and(|again| again.reason == AccessDenied) {

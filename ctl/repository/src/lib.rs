@@ -31,8 +31,8 @@ mod system;
 mod verify;
 
 pub use archive::{
-    ArchiveFolder, ArchiveReader, ArchiveVerification, ArchivedBase, LogScan, LogScanner, ReplayScope,
-    UnreadableRanges, write_backup,
+    ArchiveFolder, ArchiveReader, ArchiveVerification, ArchivedBase, HistorySuccession, LogScan, LogScanner,
+    ReplayScope, UnreadableRanges, write_backup,
 };
 pub use error::{FailureReason, RepositoryError, Result};
 pub use fetch::{FetchProgress, FetchedState};

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use quorate_archive::{ArchiveError, ArchiveEvidence, ArchiveName, ArchiveWindow, RestoreTarget, timestamp};
+use quorate_archive::{ArchiveError, ArchiveEvidence, ArchiveWindow, RestoreTarget, timestamp};
 
 use crate::clock;
 use crate::common_cut::common_cut;
@@ -48,7 +48,8 @@ pub enum RestorePoint<'a> {
 #[derive(Clone, Default, Debug)]
 pub struct RestorePoints {
     pub inventory: Inventory,
-    /// The listed ranges of the log archive, which a restore tries even if they are damaged, oldest first within each history.
+    /// The listed ranges of the log archive, which a restore tries even if they are damaged, oldest first within each
+    /// history.
     windows: Vec<HistoryWindow>,
     pub(crate) archives: BTreeMap<HistoryId, ArchiveEvidence>,
     /// Why a part of each archive cannot be read.
@@ -96,7 +97,7 @@ impl RestorePoints {
         let last_restorable = ends.iter().map(|end| end.history.incarnation).max();
         for (&history, archive) in &self.archives {
             let counts = Some(history.incarnation) < last_restorable || ends.iter().any(|end| end.history == history);
-            ends.extend(ArchiveName::newest(archive.listing.links()).filter(|_| counts).map(|last| {
+            ends.extend(archive.listing.last_change_and_end().into_iter().flatten().filter(|_| counts).map(|last| {
                 let time = timestamp(last.time_us);
                 HistoryEnd { history, revision: last.revision, since: time, time, has_registers: false }
             }));
@@ -304,8 +305,8 @@ impl Repository {
         self.collect_points(|_| false).await
     }
 
-    /// Like [`Repository::restore_points`], for a report. It also checks the objects of the log archive of `only`, or of
-    /// all archives, as far as that is possible without replaying them.
+    /// Like [`Repository::restore_points`], for a report. It also checks the objects of the log archive of `only`, or
+    /// of all archives, as far as that is possible without replaying them.
     pub async fn survey(&self, only: Option<HistoryId>) -> Result<RestorePoints> {
         self.collect_points(|history| only.is_none_or(|only| only == history)).await
     }

@@ -64,8 +64,12 @@ pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
 /// Fails if `newest` was restored while an earlier history was still alive. It may then be a rehearsal.
 fn ensure_began_last<'a>(newest: &HistoryEnd, ends: impl Iterator<Item = &'a HistoryEnd> + Clone) -> Result<()> {
     let first_point = ends.clone().filter(|end| end.history == newest.history).map(|end| end.since).min();
-    let earlier = ends.filter(|end| newest.history.incarnation > end.history.incarnation.max(1));
-    let alive = earlier.filter(|end| newest.history.ran_beside(end.history, end.time, first_point));
+    let changed_at = |end: &HistoryEnd| {
+        let same = ends.clone().filter(|other| (other.history, other.revision) == (end.history, end.revision));
+        same.map(|other| other.time).fold(end.time, Ord::min)
+    };
+    let earlier = ends.clone().filter(|end| newest.history.incarnation > end.history.incarnation.max(1));
+    let alive = earlier.filter(|end| newest.history.ran_beside(end.history, [changed_at(end), end.time], first_point));
     alive.max_by_key(|end| end.time).map_or(Ok(()), |original| {
         Err(AmbiguousHistory.error(format!(
             "{newest} is a restored copy that ran at the same time as {original}: choose with --history or --backup, and give each copy its own prefix"
@@ -203,6 +207,27 @@ mod tests {
         assert_eq!(inventory.newest(HistoryId::default()).unwrap().manifest.revision, 9);
         inventory.backups[0].health = crate::BackupHealth::Failed(Timestamp::MIN);
         assert_eq!(inventory.newest(HistoryId::default()).unwrap_err().reason, VerificationFailed);
+    }
+
+    #[test]
+    fn a_restored_history_is_ambiguous_if_the_original_changed_or_stayed_alive_after_the_restore() {
+        // The original has revision 5 at second 900, and the restore is at second 1,000.
+        let end = |incarnation, revision, second: u64| {
+            let time = quorate_archive::timestamp(crate::history::INCARNATION_EPOCH_US + second * 1_000_000);
+            let history = HistoryId { dataset_id: 7, incarnation, cluster_id: incarnation };
+            HistoryEnd { history, revision, since: time, time, has_registers: false }
+        };
+        for (revision, alive, copy_stores, is_certain) in [
+            (6, 999, 1_001, true),
+            (6, 1_010, 2_000, false),
+            (5, 1_100, 1_100, true),
+            (5, 1_100, 1_050, false),
+            (5, 1_400, 2_000, false),
+        ] {
+            let [first, last] = [copy_stores, 3_000].map(|second| end(1_000_000_000, 99, second));
+            let ends = [end(1, 5, 900), end(1, revision, alive), first, last];
+            assert_eq!(newest_history(&ends).is_ok(), is_certain, "{revision} {alive} {copy_stores}");
+        }
     }
 
     #[test]

@@ -107,7 +107,8 @@ impl Repository {
         Repository { retries: self.directory.is_none(), extras: Arc::new(extras), ..self }
     }
 
-    /// Returns this repository for a reader that must not write, and therefore does not record the damage that it finds.
+    /// Returns this repository for a reader that must not write, and therefore does not record the damage that it
+    /// finds.
     #[must_use]
     pub fn without_recording_damage(self) -> Repository {
         Repository { records_damage: false, ..self }

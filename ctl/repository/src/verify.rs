@@ -52,7 +52,8 @@ impl Verifier {
         Ok(Verifier { node: Some(find_program("quorate-node")?), scratch_dir })
     }
 
-    /// Returns a verifier that compares a backup with its manifest but starts no process, for tests with a virtual clock.
+    /// Returns a verifier that compares a backup with its manifest but starts no process, for tests with a virtual
+    /// clock.
     pub fn without_trial_restore(scratch_dir: PathBuf) -> Verifier {
         Verifier { node: None, scratch_dir }
     }

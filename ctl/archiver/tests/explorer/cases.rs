@@ -206,7 +206,9 @@ fn a_clone_makes_the_archive_ambiguous_until_its_timeline_is_deleted() {
         write(0).await;
         sleep(10 * SECOND).await;
         assert_eq!(replica.follow().await.unwrap().position.revision, 6);
-        assert!(scenario.archivers.iter().all(|running| running.archiver.status().warnings.len() == 1));
+        for (status, revision) in scenario.archivers.iter().map(|running| running.archiver.status()).zip([6, 7]) {
+            assert_eq!((status.warnings.len(), status.window.unwrap().to_revision), (1, revision));
+        }
         assert_eq!(users::restore(&RestoreSelector::default(), None).await.unwrap_err().reason, AmbiguousHistory);
 
         let (repository, scratch) = (connect(), users::scratch());
@@ -242,5 +244,48 @@ fn a_replica_stops_once_rolled_back_volumes_have_replaced_its_source() {
         while reader.segment_after(position).await.unwrap().is_some() {}
         settle().await;
         assert_eq!(reader.segment_after(position).await.unwrap_err().reason, LogDiverged);
+    });
+}
+
+#[test]
+fn a_cluster_that_returns_after_a_rollback_continues_neither_earlier_timeline() {
+    run_case(async || {
+        let mut scenario = archived().await;
+        world(|w| w.clusters.push(w.clusters[0].clone()));
+        for (cluster, writes) in [(0, 2), (1, 1), (0, 1)] {
+            scenario.archivers.push(RunningArchiver::start(cluster));
+            sleep(15 * SECOND).await;
+            for _ in 0..writes {
+                write(cluster).await;
+            }
+            settle().await;
+            scenario.stop_cluster(cluster);
+            world(|w| w.clusters[cluster].restarted = w.clusters[cluster].end().index);
+        }
+        assert_eq!(users::restore(&RestoreSelector::default(), None).await.unwrap().revision, 7);
+    });
+}
+
+#[test]
+fn two_archivers_of_one_cluster_do_not_conflict_when_their_overlap_becomes_unusable() {
+    run_case(async || {
+        let _scenario = begin();
+        sleep(1_000).await;
+        let twin = RunningArchiver::start(0);
+        for _ in 0..2 {
+            settle().await;
+            write(0).await;
+        }
+        settle().await;
+        assert_eq!(listed_revisions().await, [(1, 3); 2]);
+        let ended = now();
+        world(|w| w.kill(twin.process));
+        skip(BASE_EVERY).await;
+        settle().await;
+        settle().await;
+        world(|w| {
+            w.objects.values_mut().filter(|o| o.is_log() && o.stored < ended).for_each(|o| o.damaged = Some(ended))
+        });
+        assert_eq!(users::restore(&RestoreSelector::default(), None).await.unwrap().revision, 3);
     });
 }

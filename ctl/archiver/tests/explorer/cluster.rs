@@ -36,6 +36,8 @@ pub struct Cluster {
     pub states: Vec<State>,
     /// The member has discarded the entries up to this index.
     pub truncated: u64,
+    /// The member has forgotten the hashes before this index, and compares only their terms.
+    pub restarted: u64,
     /// Every value that the only register has had.
     pub register: Vec<Bytes>,
     /// The snapshots that archivers have received, by log index.
@@ -113,7 +115,8 @@ impl Cluster {
         if after.index < self.truncated {
             return Err(LogGap.error("the member no longer has the entry"));
         }
-        let identity = |mark: LogMark| (mark.index, mark.term, mark.state_hash);
+        let identity =
+            |mark: LogMark| (mark.index, mark.term, (mark.index >= self.restarted).then_some(mark.state_hash));
         let position = self.states.iter().rposition(|state| identity(state.mark) == identity(after));
         let position = position.ok_or_else(|| LogDiverged.error("the cluster's log differs from the client's copy"))?;
         let (states, end) = (self.states[position..].iter().take(3), self.end());

@@ -6,8 +6,8 @@ use quorate_archive::{ChangePage, ChangeQuery, LogSegment};
 use quorate_backup::Backup;
 use quorate_proto::quorate::v1::LogMark;
 use quorate_repository::{
-    ArchiveReader, BackupManifest, HistoryId, HistoryWindow, ReplayScope, Repository, RestoreSelector, Result,
-    RetentionPolicy, StoredBackup, Verifier, clock, write_backup,
+    ArchiveReader, BackupManifest, HistoryId, HistorySuccession, HistoryWindow, ReplayScope, Repository,
+    RestoreSelector, Result, RetentionPolicy, StoredBackup, Verifier, clock, write_backup,
 };
 
 /// What a command reports as restorable.
@@ -108,5 +108,6 @@ pub async fn follow(reader: &mut ArchiveReader, position: LogMark) -> Result<Opt
 
 /// Returns the history for which a replica of `followed` halts.
 pub async fn successor(repository: &Repository, followed: HistoryId) -> Result<Option<HistoryId>> {
-    repository.successor(followed, &repository.later_histories(followed).await?).await
+    let succession = repository.succession(followed, &repository.later_histories(followed).await?).await?;
+    Ok(if let HistorySuccession::ReplacedBy(successor) = succession { Some(successor) } else { None })
 }

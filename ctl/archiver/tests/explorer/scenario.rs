@@ -104,7 +104,7 @@ impl World {
 
 pub struct RunningArchiver {
     cluster: usize,
-    process: usize,
+    pub process: usize,
     pub archiver: Rc<Archiver>,
 }
 

@@ -12,6 +12,7 @@ mod replay;
 mod retention;
 mod scan;
 mod seed;
+mod succession;
 mod times;
 mod verify;
 mod writers;
@@ -26,6 +27,7 @@ pub use reader::ArchiveReader;
 pub use replay::write_backup;
 pub use scan::{LogScan, LogScanner};
 pub use seed::ArchivedBase;
+pub use succession::HistorySuccession;
 pub use verify::{ArchiveVerification, ReplayScope};
 
 impl From<ArchiveError> for RepositoryError {

@@ -1,6 +1,6 @@
 //! Reads a growing archive, to feed a replica cluster.
 //!
-//! The reader stays on one timeline, and lists only its end. Another timeline or history may belong to a test copy of
+//! The reader stays on one timeline, and lists only its end. Another timeline may belong to a test copy of
 //! the source, so it counts as the successor only if the reader's own writer has fallen silent and was not alive at the
 //! same time.
 
@@ -12,16 +12,16 @@ use quorate_proto::quorate::v1::LogMark;
 
 use super::folder::ArchiveFolder;
 use crate::clock::{self, Instant};
-use crate::error::FailureReason::{InvalidConfiguration, LogDiverged, LogGap};
+use crate::error::FailureReason::{Corrupt, LogDiverged, LogGap};
 use crate::error::{RepositoryError, Result};
 use crate::history::HistoryId;
 use crate::store::Repository;
 
 /// The longest pause between the segments of an archiver with default flags, for archives that do not state it.
 const DEFAULT_PAUSE: Duration = Duration::from_secs(100);
-/// While the writer is silent, the pause between complete listings doubles within this range.
+/// While the reader makes no progress, the pause between complete listings doubles within this range.
 const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(10);
-const SEARCH_PAUSE_MAX: Duration = Duration::from_hours(1);
+const SEARCH_PAUSE_MAX: Duration = Duration::from_mins(15);
 
 /// Returns the archived segments of one backup history in order. Between two calls, the caller may obtain log entries
 /// from another source.
@@ -37,6 +37,8 @@ pub struct ArchiveReader {
     silent_at: Instant,
     search_at: Instant,
     search_pause: Duration,
+    /// Why the last complete listing led to no readable object.
+    unreadable: Option<RepositoryError>,
     /// The highest timeline of the last complete listing.
     searched_timeline: u64,
     revision: i64,
@@ -52,7 +54,7 @@ struct Continuation {
 }
 
 /// How long a writer that stored `segment` may store nothing before it counts as silent.
-fn silence_after(segment: &LogSegment) -> Duration {
+pub(super) fn silence_after(segment: &LogSegment) -> Duration {
     let stated = Some(Duration::from_micros(segment.next_within_us)).filter(|pause| !pause.is_zero());
     stated.unwrap_or(DEFAULT_PAUSE) * 5 / 4
 }
@@ -82,34 +84,10 @@ impl Repository {
             silent_at: Instant::now(),
             search_at: Instant::now(),
             search_pause: SEARCH_PAUSE_MIN,
+            unreadable: None,
             searched_timeline: 0,
             revision: 0,
         }
-    }
-
-    /// Returns the histories that began with a restore of the dataset of `followed`, after `followed` began.
-    pub async fn later_histories(&self, followed: HistoryId) -> Result<Vec<HistoryId>> {
-        let mut histories = self.histories().await?;
-        if !histories.contains(&followed) {
-            return Err(InvalidConfiguration.error(format!(
-                "the repository does not have history {followed}, which the replica follows: check --repository and --prefix, or \
-                 name the new source with --history"
-            )));
-        }
-        histories.retain(|other| other.dataset_id == followed.dataset_id && other.incarnation > followed.incarnation);
-        Ok(histories)
-    }
-
-    /// Returns the newest of the `later` histories that has replaced `followed`, rather than run beside it.
-    pub async fn successor(&self, followed: HistoryId, later: &[HistoryId]) -> Result<Option<HistoryId>> {
-        let Some(newest) = later.last().copied() else { return Ok(None) };
-        let folder = self.archive(followed);
-        let listing = folder.summary().await?;
-        let Some(last) = ArchiveName::newest(listing.links()).copied() else { return Ok(Some(newest)) };
-        let segment = folder.log_at(&listing, last.timeline, last.index).await.unwrap_or_default();
-        // A time in the future is no sign of life. It would otherwise hide a restore until that time.
-        let is_silent = clock::now().duration_since(timestamp(last.time_us)).unsigned_abs() >= silence_after(&segment);
-        Ok(Some(newest).filter(|newest| is_silent && !newest.ran_beside(followed, timestamp(last.time_us), None)))
     }
 }
 
@@ -164,18 +142,23 @@ impl ArchiveReader {
             }
         }
         self.upcoming.clear();
+        if let Some(error) = self.unreadable.clone().filter(|_| Instant::now() < self.search_at) {
+            return Err(error);
+        }
         let archive = self.folder.evidence().await?;
-        let found = self.search(&archive, at).await?;
-        self.searched_timeline = archive.listing.links().next_back().map_or(0, |name| name.timeline);
-        if found.is_none() {
+        let found = self.search(&archive, at).await;
+        self.unreadable =
+            found.as_ref().err().filter(|error| error.is_unreadable_object() && error.reason != Corrupt).cloned();
+        if matches!(found, Ok(None)) || self.unreadable.is_some() {
+            self.searched_timeline = archive.listing.links().next_back().map_or(0, |name| name.timeline);
             self.search_at = Instant::now() + self.search_pause;
             self.search_pause = SEARCH_PAUSE_MAX.min(2 * self.search_pause);
         }
-        Ok(found)
+        found
     }
 
     fn adopt(&mut self, name: ArchiveName, silence: Duration) {
-        (self.last, self.silent_at) = (Some(name), Instant::now() + silence);
+        (self.last, self.silent_at, self.unreadable) = (Some(name), Instant::now() + silence, None);
         (self.search_at, self.search_pause) = (self.silent_at, SEARCH_PAUSE_MIN);
     }
 

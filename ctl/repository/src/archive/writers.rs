@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use quorate_archive::{ArchiveEvidence, ArchiveListing, ArchiveName, LogSegment, TimelineSpan};
 
 use super::folder::ArchiveFolder;
-use crate::error::FailureReason::Corrupt;
+use crate::error::FailureReason::{AccessDenied, Corrupt};
 use crate::error::Result;
 
 /// Bounds the requests if many objects are unreadable.
@@ -44,14 +44,19 @@ impl ArchiveFolder {
         let is_common = |index: &u64| numbers.iter().all(|timeline| of(*timeline).any(|name| name.touches(*index)));
         let last = earlier.last.index.min(later.last.index);
         let common: Vec<_> = ends.range(..=last).rev().copied().filter(is_common).take(ATTEMPTS_MAX).collect();
+        let mut is_permanent = !common.is_empty();
         for index in common {
             match (self.log_at(listing, numbers[0], index).await, self.log_at(listing, numbers[1], index).await) {
                 (Ok(one), Ok(other)) => return Ok(!one.contradicts(&other)),
                 (Err(error), _) | (_, Err(error)) if !error.is_unreadable_object() => return Err(error),
-                _ => {}
+                reads => {
+                    is_permanent &=
+                        [reads.0, reads.1].into_iter().filter_map(Result::err).all(|e| e.reason != AccessDenied)
+                }
             }
         }
-        Ok(false)
+        // An old overlap may be in cold storage or have a lost key, which must not leave the archive ambiguous.
+        Ok(is_permanent && listing.has_outlived_twin([earlier, later]))
     }
 
     async fn stored_at(&self, name: ArchiveName) -> Result<Option<Timestamp>> {

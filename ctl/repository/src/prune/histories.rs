@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use quorate_archive::{ArchiveName, ArchiveObjectKind, timestamp};
+use quorate_archive::{ArchiveName, ArchiveObjectKind};
 
 use super::PruneOutcome;
 use crate::clock;
 use crate::error::FailureReason::{Corrupt, LastVerifiedBackup, StorageUnreachable};
 use crate::error::{RepositoryError, Result};
-use crate::history::{HistoryId, INCARNATION_EPOCH_US};
+use crate::history::HistoryId;
 use crate::inventory::{Inventory, StoredBackup, damage_time};
 use crate::manifest::MANIFEST;
 use crate::store::{RefusedDeletions, Repository, StoredObject};
@@ -17,9 +17,6 @@ use crate::store::{RefusedDeletions, Repository, StoredObject};
 /// The name of the empty object that marks a backup history as replaced by a restore. The retention period of that
 /// history starts at the object's modification time.
 const SUPERSEDED: &str = "superseded";
-/// The last upload to a replaced backup history may occur up to this long after the restore that replaced it. The value
-/// allows for small clock errors.
-const LAST_UPLOAD_GRACE_US: u64 = 300_000_000;
 
 /// The modification times of the objects of a history.
 #[derive(Default)]
@@ -34,8 +31,7 @@ impl HistoryTimes {
     /// restored copy that runs alongside the original cluster. The restore time of `later` is checked in addition to
     /// its oldest object, because retention removes old objects.
     fn ended_before(&self, later: HistoryId, later_times: &HistoryTimes) -> bool {
-        let restored = timestamp(later.incarnation.saturating_add(INCARNATION_EPOCH_US + LAST_UPLOAD_GRACE_US));
-        self.newest <= later_times.oldest.min(Some(restored))
+        self.newest <= later_times.oldest.min(Some(later.end_of_handover()))
             && self.superseded.is_none_or(|superseded| self.newest <= Some(superseded))
     }
 }
@@ -179,7 +175,10 @@ impl Repository {
 
 #[cfg(test)]
 mod tests {
+    use quorate_archive::timestamp;
+
     use super::*;
+    use crate::history::INCARNATION_EPOCH_US;
     use crate::{BackupHealth, BackupManifest};
 
     #[test]

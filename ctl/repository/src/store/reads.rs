@@ -121,8 +121,8 @@ impl Repository {
         self.request(0, read).await.map_err(|error| naming(error, location))
     }
 
-    /// Runs `read`, and returns its result inside `Ok` unless the whole storage is failing or denies access. An outage or
-    /// a denial counts as a property of the object only if it recurs after a listing has succeeded.
+    /// Runs `read`, and returns its result inside `Ok` unless the whole storage is failing or denies access. An outage
+    /// or a denial counts as a property of the object only if it recurs after a listing has succeeded.
     pub(crate) async fn isolate<T, F: Future<Output = Result<T>>>(&self, read: impl Fn() -> F) -> Result<Result<T>> {
         match read().await {
             Err(error) if !matches!(error.reason, Corrupt | WrongKey | ColdStorage | UnsupportedFormat) => {

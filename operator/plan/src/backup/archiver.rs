@@ -30,6 +30,9 @@ pub struct ArchiverReport {
     #[serde(default)]
     pub gaps: u64,
     pub error: Option<BackupProblem>,
+    /// Why a restore cannot choose between the writers of the repository.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// An archiver pod that is not being deleted.
@@ -123,6 +126,10 @@ fn health(report: ArchiverReport, lag_max: f64) -> Result<(&'static str, String)
         ArchiverReport { window: Some(window), lag_seconds: Some(lag), .. } if lag > lag_max => {
             Err(BackupProblem::new("Lagging", format!("writes after {} are not archived", window.to_time)))
         }
+        ArchiverReport { warnings, .. } if !warnings.is_empty() => Ok((
+            BackupProblem::AMBIGUOUS_HISTORY,
+            format!("the log is being archived, but a restore cannot choose a state: {}", warnings.join("; ")),
+        )),
         ArchiverReport { gaps: gaps @ 1.., .. } => Ok((
             BackupProblem::RESUMED_AFTER_GAP,
             format!(

@@ -50,7 +50,9 @@ pub fn backup_events<'a>(before: &[Condition], after: &'a [Condition]) -> Vec<Ba
         let is_gap = reason == BackupProblem::RESUMED_AFTER_GAP;
         let is_known =
             before.iter().any(|old| old.kind == *kind && old.reason == *reason && (!is_gap || old.message == *message));
-        let is_warning = is_gap || (*status != ConditionStatus::True && reason != BackupCheck::EXPIRED);
+        let is_warning = is_gap
+            || reason == BackupProblem::AMBIGUOUS_HISTORY
+            || (*status != ConditionStatus::True && reason != BackupCheck::EXPIRED);
         (!is_known && reason != BackupProblem::IN_PROGRESS).then_some(BackupEvent { condition, is_warning })
     };
     after.iter().filter(|condition| condition.kind != "Stalled").filter_map(event).collect()

@@ -42,6 +42,7 @@ impl BackupProblem {
 
     /// The reason of a true Archiving condition after part of the archive was lost.
     pub const RESUMED_AFTER_GAP: &str = "ResumedAfterGap";
+    pub const AMBIGUOUS_HISTORY: &str = "AmbiguousHistory";
 
     pub fn new(reason: &str, message: impl Into<String>) -> BackupProblem {
         BackupProblem { reason: reason.to_owned(), message: message.into() }

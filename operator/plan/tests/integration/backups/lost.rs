@@ -393,3 +393,17 @@ fn each_gap_in_the_archive_emits_a_warning_event() {
     assert!(backup_events(&[], &first)[0].is_warning && backup_events(&first, &second)[0].is_warning);
     assert!(backup_events(&second, &second).is_empty());
 }
+
+#[test]
+fn another_writer_of_the_repository_emits_a_warning_event() {
+    let (rig, mut status, mut pod) =
+        (ScheduleRig::new(Value::Null), ScheduledBackupStatus::default(), archiver("new", 0.0));
+    pod.report.as_mut().unwrap().warnings = vec!["two copies".to_owned()];
+    report_archiver(&rig.input(), plan_archiver(&rig.input(), &[pod]), &mut status);
+    let event = backup_events(&[], &status.conditions).remove(0);
+    assert!(
+        event.is_warning
+            && event.condition.reason == "AmbiguousHistory"
+            && event.condition.message.ends_with("two copies")
+    );
+}
