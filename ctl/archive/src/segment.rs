@@ -41,6 +41,9 @@ pub struct LogSegment {
     /// While the archiver runs, it stores its next segment within this time. It is 0 before release 0.7.
     #[prost(uint64, tag = "6")]
     pub next_within_us: u64,
+    /// Whether the archiver was stopped after this segment.
+    #[prost(bool, tag = "7")]
+    pub is_last: bool,
 }
 
 impl LogSegment {

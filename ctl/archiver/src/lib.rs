@@ -8,6 +8,7 @@ mod cut;
 mod log_client;
 mod maintenance;
 mod options;
+mod resume;
 mod retention;
 mod run;
 mod shipping;

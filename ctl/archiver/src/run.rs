@@ -23,50 +23,26 @@
 //! - The copy of the registers is damaged: Restoring the latest state fails until the next scan.
 //!   With a target, `fetch` warns and uses an older copy or none.
 
-use std::ops::ControlFlow;
 use std::time::Duration;
 
-use quorate_archive::{ArchiveEvidence, ArchiveListing, ArchiveName, LogSegment};
-use quorate_proto::quorate::v1::{LogMark, ReadLogResponse};
-use quorate_repository::FailureReason::{AccessDenied, LogDiverged, LogGap};
-use quorate_repository::clock::{Instant, sleep, timeout};
-use quorate_repository::{ArchiveFolder, HistoryId, RepositoryError, Result};
+use quorate_archive::ArchiveEvidence;
+use quorate_repository::FailureReason::AccessDenied;
+use quorate_repository::Result;
+use quorate_repository::clock::{sleep, timeout};
 
 use crate::archiver::{Archiver, RETRY_PAUSE};
 use crate::clock::{own_mark, unix_us};
+use crate::resume::{StartingPoint, TimelineEnd};
 use crate::shipping::TimelineWriter;
 use crate::status::ArchiverActivity;
 
 /// The time limit for the last read and upload when the archiver stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each attempt to start lists the whole archive, so the pause after a failure of the repository doubles up to this.
 const START_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A denial can be brief, so the archiver gives up the end of the archive only after this many denials.
 const DENIALS_MAX: u32 = 5;
-/// The number of timelines that the archiver tries to continue. Each running copy of the cluster has one.
-const TIMELINES_TRIED_MAX: usize = 4;
-/// An archive that differs from the cluster's log may belong to a live original. Retention waits this long for that
-/// writer to show itself.
-const OTHER_WRITER_WAIT: Duration = Duration::from_mins(10);
-
-/// The end of a timeline that the archiver has left, and must not resume.
-#[derive(Clone, Copy)]
-struct TimelineEnd {
-    history: HistoryId,
-    timeline: u64,
-    /// The archiver may return if another archiver has continued the timeline beyond this index.
-    index: u64,
-}
-
-enum StartingPoint {
-    Resume {
-        timeline: u64,
-        after: LogMark,
-    },
-    /// Has the reason if there is an archive that cannot be continued.
-    NewTimeline(Option<RepositoryError>),
-}
+const TIMELINE_OFFSET_MAX: u64 = 100_000;
 
 impl Archiver {
     /// Archives the log until `stop` completes, and retries after every failure. Returns whether all writes
@@ -119,7 +95,7 @@ impl Archiver {
         self.state().waits_for_cluster = false;
         let folder = self.repository.archive(history);
         let listing = folder.summary().await?;
-        let (timeline, start) = match self.starting_point(&folder, &listing, ended).await? {
+        let (timeline, start) = match self.starting_point(&folder, &listing, ended, now.term).await? {
             StartingPoint::Resume { timeline, after } => {
                 (self.log)(&format!("history {history}: resuming after revision {}", after.revision));
                 (timeline, after)
@@ -134,7 +110,9 @@ impl Archiver {
                     (self.log)(&format!("cannot append to the existing log archive: {error}"));
                 }
                 (self.log)(&format!("history {history}: beginning a new window at revision {}", now.revision));
-                (listing.names.last().map_or(0, |name| name.timeline.saturating_add(1)).max(now.complete_us), now)
+                let next = listing.names.last().map_or(0, |name| name.timeline.saturating_add(1)).max(now.complete_us);
+                // The offset separates copies of the cluster that start at the same moment, or whose clocks are behind.
+                (next.saturating_add(now.state_hash % TIMELINE_OFFSET_MAX), now)
             }
         };
         // After an encryption key rotation, request a new base snapshot, so that the latest state can be restored
@@ -152,76 +130,5 @@ impl Archiver {
             (Some(history), archive, false, has_older_key);
         state.timeline = timeline;
         Ok(TimelineWriter::new(self, folder, timeline, start))
-    }
-
-    /// Finds the newest timeline whose end is a state of this cluster. The timeline is continued even if it has a gap,
-    /// because the objects in the gap may be missing only from the listing, or may be recovered.
-    async fn starting_point(
-        &self,
-        folder: &ArchiveFolder,
-        listing: &ArchiveListing,
-        ended: Option<TimelineEnd>,
-    ) -> Result<StartingPoint> {
-        let (mut spans, mut obstacle) = (listing.timelines(), None);
-        for _ in 0..TIMELINES_TRIED_MAX {
-            let Some(end) = ArchiveName::newest(spans.iter().map(|span| &span.last)).copied() else { break };
-            // Continuing a timeline that had ended before this one began would make the two look concurrent.
-            let tried = spans.iter().copied().find(|span| span.last == end);
-            spans.retain(|other| tried.is_some_and(|tried| tried.is_concurrent_with(other)));
-            if ended.is_some_and(|left| {
-                (left.history, left.timeline) == (folder.history, end.timeline) && left.index >= end.index
-            }) {
-                break;
-            }
-            let checked = async {
-                let segment = folder.log_at(listing, end.timeline, end.index).await?;
-                self.check_continues(folder.history, &segment)
-                    .await
-                    .map(|()| LogMark { complete_us: end.time_us, ..segment.end() })
-            };
-            match checked.await {
-                Ok(after) => return Ok(StartingPoint::Resume { timeline: end.timeline, after }),
-                Err(error) if error.reason == LogDiverged => obstacle = Some(error),
-                Err(error) if error.reason == LogGap || error.is_unreadable_object() => {
-                    return Ok(StartingPoint::NewTimeline(Some(error)));
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(StartingPoint::NewTimeline(obstacle))
-    }
-
-    /// Fails with `LogDiverged` if `segment` is not part of the cluster's log, and with `LogGap` if no member can
-    /// supply the entries after it.
-    pub(crate) async fn check_continues(&self, history: HistoryId, segment: &LogSegment) -> Result<()> {
-        let checked = async {
-            let mut stop = |_, _| Ok(ControlFlow::Break(()));
-            if self.source.log_after(history, segment.end(), READ_TIMEOUT, &mut stop).await.is_err() {
-                // A slow member may have the entries.
-                self.source.log_end(true).await?;
-                self.source.log_after(history, segment.end(), READ_TIMEOUT, &mut stop).await.map(drop)?;
-            }
-            // A member that has restarted can compare only the term, which two copies of a cluster often share.
-            let differs = || LogDiverged.error("the archive has other entries than the cluster");
-            let mut own = LogSegment::after(segment.start);
-            let mut collect = |message: ReadLogResponse, _| {
-                own.extend(message.entries, &message.marks).map_err(|_| differs())?;
-                Ok(if own.entries.len() < segment.entries.len() {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                })
-            };
-            match self.source.log_after(history, segment.start, READ_TIMEOUT, &mut collect).await {
-                Err(error) if error.reason != LogGap => Err(error),
-                _ if own.contradicts(segment) => Err(differs()),
-                _ => Ok(()),
-            }
-        };
-        checked.await.inspect_err(|error| {
-            if error.reason == LogDiverged {
-                self.state().retention_due = Some(Instant::now() + OTHER_WRITER_WAIT);
-            }
-        })
     }
 }

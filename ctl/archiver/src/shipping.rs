@@ -256,14 +256,16 @@ impl TimelineWriter<'_> {
     fn seal(&self) -> (LogSegment, Option<Instant>, bool) {
         let (options, mut buffer) = (self.archiver.options, locked(&self.buffer));
         let next_within_us = micros(options.idle_interval().saturating_add(options.max_lag));
-        let segment = LogSegment { next_within_us, ..buffer.segment.seal(SEGMENT_BYTES) };
+        let mut segment = LogSegment { next_within_us, ..buffer.segment.seal(SEGMENT_BYTES) };
         buffer.bytes -= memory_of(&segment.entries);
         let read_at = buffer.take_read_up_to(segment.end().index).max(self.shipped.borrow().read_at);
         let has_backlog = !buffer.segment.marks.is_empty();
         if has_backlog {
             self.upload_now.notify_one();
         }
-        (segment, read_at, buffer.is_final && !has_backlog)
+        let is_final = buffer.is_final && !has_backlog;
+        segment.is_last = is_final && self.stopped.get().is_some();
+        (segment, read_at, is_final)
     }
 
     /// Returns `None` if an upload is due. Otherwise returns the instant up to which the cluster is known to have had

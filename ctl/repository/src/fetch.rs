@@ -96,6 +96,11 @@ impl Repository {
                 let last_backup = points.inventory.newest(history).ok().filter(|_| target == RestoreTarget::Latest);
                 let (archive, last_backup) = (&points.archives[&history], last_backup.map(|last| &last.manifest));
                 let (contents, time_us) = self.archive(history).replay(archive, target, last_backup, path).await?;
+                let newer =
+                    points.inventory.of_history(history).rfind(|backup| backup.manifest.revision > contents.revision);
+                let skipped = newer.filter(|_| target == RestoreTarget::Latest).map(|backup| {
+                    format!("the newer backup {} was not used, because it failed verification", backup.manifest.name)
+                });
                 Ok(FetchedState {
                     backup: None,
                     history,
@@ -103,7 +108,7 @@ impl Repository {
                     time: timestamp(time_us),
                     keys: contents.keys,
                     is_empty: contents.is_empty,
-                    warnings: contents.warnings,
+                    warnings: contents.warnings.into_iter().chain(skipped).collect(),
                 })
             }
         }

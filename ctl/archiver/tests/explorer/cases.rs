@@ -229,6 +229,21 @@ fn a_clone_makes_the_archive_ambiguous_until_its_timeline_is_deleted() {
 }
 
 #[test]
+fn a_clone_does_not_continue_the_timeline_of_an_idle_original() {
+    run_case(async || {
+        let _scenario = archived().await;
+        world(|w| {
+            w.clusters.push(w.clusters[0].clone());
+            w.clusters[1].term += 1;
+        });
+        write(1).await;
+        let _clone = RunningArchiver::start(1);
+        sleep(5 * MINUTE).await;
+        assert_eq!(users::restore(&RestoreSelector::default(), None).await.unwrap().revision, 4);
+    });
+}
+
+#[test]
 fn a_replica_stops_once_rolled_back_volumes_have_replaced_its_source() {
     run_case(async || {
         let mut scenario = archived().await;

@@ -102,7 +102,7 @@ impl ArchiveFolder {
 
     /// Returns the first bases and segments of a timeline that end at `index` or later. Also returns the last timeline
     /// that the listing has shown.
-    pub(super) async fn links_from(&self, timeline: u64, index: u64) -> Result<(BTreeSet<ArchiveName>, u64)> {
+    pub async fn links_from(&self, timeline: u64, index: u64) -> Result<(BTreeSet<ArchiveName>, u64)> {
         let (mut count, mut last_timeline) = (0, timeline);
         let is_beyond = |name: &ArchiveName| {
             count += usize::from(name.has_entries());

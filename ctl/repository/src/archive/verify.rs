@@ -72,12 +72,16 @@ impl ArchiveFolder {
             let current = self.summary().await?;
             let first_us = current.bases().iter().map(|base| base.time_us).min().unwrap_or_default();
             let has_expired = |name: &ArchiveName| name.time_us < first_us && !current.names.contains(&name.owner());
-            unusable.retain(|name, _| !has_expired(name));
+            if let Some((_, error)) = unusable.extract_if(.., |name, _| has_expired(name)).last() {
+                verification
+                    .warnings
+                    .push(format!("the oldest part of the log archive was removed during the verification: {error}"));
+            }
             archive.listing.names.retain(|name| name.is_run() || !has_expired(name));
         }
         if scope == ReplayScope::Everything {
             archive.unreadable.clear();
-            verification.warnings = self.remove_refuted_records(&mut archive.listing, &unusable).await;
+            verification.warnings.extend(self.remove_refuted_records(&mut archive.listing, &unusable).await);
         }
         for (name, error) in &unusable {
             if error.reason != Corrupt {
