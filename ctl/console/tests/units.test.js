@@ -140,6 +140,12 @@ test("a former leader is never shown as the leader", () => {
   assert.equal(assess(killed, probe("b", waiting), probe("c", waiting)), "down detached detached: No leader");
 });
 
+test("a verdict names a single voter in the singular", () => {
+  const members = assessMembers([probe("a", { term: 2 })], [], undefined, NOW_MS).slice(0, 1);
+  const [{ detail }] = liveVerdicts({ members, diagnosed: [], failures: [] });
+  assert.equal(detail, "1 of 1 voter responded, but none leads.");
+});
+
 test("a member that only the console cannot reach is not shown as down", () => {
   const state = { term: 2, leader: "a", silence: { b: 0.05, c: 0.05 } };
   const unreachable = { error: "refused", failingSinceMs: NOW_MS - 5000 };

@@ -125,7 +125,8 @@ export function liveVerdicts({ members, diagnosed, failures, reported }) {
   if (first && (leader || first.tone === "bad")) return [first, ...others];
   // The diagnosis is a few seconds old, and the verdict must not contradict the members that the page shows.
   if (!leader) {
-    return [{ tone: "bad", label: "No leader", detail: `${responding} of ${voters} voters respond, but none leads.` }];
+    const detail = `${responding} of ${count(voters, "voter")} responded, but none leads.`;
+    return [{ tone: "bad", label: "No leader", detail }];
   }
   if (members.some(({ sample }) => sample?.clusterRole === "fenced")) {
     const detail = "This cluster was demoted for a switchover. It refuses writes and linearizable reads.";
@@ -138,7 +139,7 @@ export function liveVerdicts({ members, diagnosed, failures, reported }) {
     return [{ tone: "idle", label: "No diagnosis", detail: "The cluster has a leader, but its health is not known." }];
   }
   if (active < voters) {
-    const detail = `The cluster has a leader, but the console can confirm only ${active} of ${voters} voters.`;
+    const detail = `The cluster has a leader, but the console can confirm only ${active} of ${count(voters, "voter")}.`;
     return [{ tone: "idle", label: "Serving", detail }];
   }
   const isReplica = members.some((member) => member.sample?.clusterRole === "replica");

@@ -3,7 +3,7 @@
 import { combine, mean, p99Bound } from "../data/rates.js";
 import { chart } from "../ui/chart.js";
 import { h } from "../ui/dom.js";
-import { compact, duration } from "../ui/format.js";
+import { compact, count, duration } from "../ui/format.js";
 import { choice, chosen, muted } from "../ui/widgets.js";
 
 /** @typedef {import("../ui/chart.js").Line} Line */
@@ -82,7 +82,7 @@ export function charts(context) {
       "header.section",
       {},
       h("h2", {}, "Activity"),
-      read < members.length && muted(`from ${read} of ${members.length} members`),
+      read < members.length && muted(`from ${read} of ${count(members.length, "member")}`),
       axis.marks.length > 0 && h("span.mark", {}, "Election"),
       choice(context, "Period", "period", PERIODS),
     ),
