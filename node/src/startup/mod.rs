@@ -117,7 +117,8 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let check = origin.disk_check(&handle, &local, &worker, &peers_runtime)?;
     let registers = Registers::new(handle.clone(), local.clone(), worker);
     let holds = VoteHoldService::new(handle.clone(), local.clone())?;
-    let load = LoadService::start(handle.clone(), local.clone(), !args.disable_load_accounting);
+    let version_at_start = versions::kept(&shared.files.small.cluster_version)?.unwrap_or_default();
+    let load = LoadService::start(handle.clone(), local.clone(), version_at_start, !args.disable_load_accounting);
 
     // Send this input first, because the Raft core must know the checkpoint's position before it receives any peer
     // message.

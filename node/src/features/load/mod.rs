@@ -43,6 +43,8 @@ pub struct LoadService {
     local: Arc<Local>,
     peers: LoadLinks,
     own: OwnLoad,
+    /// The cluster version that the data directory recorded. The state can have an older one until a leader is heard.
+    version_at_start: ClusterVersion,
 }
 
 #[derive(Clone, Debug)]
@@ -68,13 +70,18 @@ impl OwnLoad {
 }
 
 impl LoadService {
-    pub(crate) fn start(handle: Handle, local: Arc<Local>, is_enabled: bool) -> Arc<LoadService> {
+    pub(crate) fn start(
+        handle: Handle,
+        local: Arc<Local>,
+        version_at_start: ClusterVersion,
+        is_enabled: bool,
+    ) -> Arc<LoadService> {
         let window = is_enabled.then(|| Arc::new(LoadWindow::new(clock::now().0)));
         let own = OwnLoad { window, summarizing: Arc::new(Semaphore::new(1)) };
         local.handlers.load.set(own.clone(), |own, window_seconds| async move {
             Bytes::from(own.summary(window_seconds).await.encode_to_vec())
         });
-        Arc::new(LoadService { handle, peers: LoadLinks::new(local.clone()), local, own })
+        Arc::new(LoadService { handle, peers: LoadLinks::new(local.clone()), local, own, version_at_start })
     }
 
     pub(crate) fn is_enabled(&self) -> bool {

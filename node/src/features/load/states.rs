@@ -83,7 +83,7 @@ impl LoadService {
         if !self.local.traffic.of(member).contact().is_connected() {
             return Some(self.last_error(member));
         }
-        let agreed = self.handle.overview().cluster_version();
+        let agreed = self.handle.overview().cluster_version().max(self.version_at_start);
         let own = &self.local.hello;
         let announced = |id: &MemberId| if *id == own.member { Some(own.version) } else { self.version_of(*id).ok() };
         let is_supported_by_all = config.members.keys().all(|id| announced(id) >= Some(ClusterVersion::V0_5));
