@@ -2,7 +2,8 @@
 //!
 //! After a restart, the member must either serve correct data (unaffected or repaired) or refuse to start with a clear
 //! error. If it refuses, the test restores a copy of its data directory that was taken before the flip. Restoring that
-//! copy is safe, because the member has sent no messages since the copy was taken.
+//! copy is safe, because the member has sent no messages since the copy was taken. A member with a damaged register
+//! file refuses only registers, so the test restores only those.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -17,6 +18,7 @@ use rustix::process::Signal;
 
 use crate::chaos::load::ONCE_PREFIX;
 use crate::chaos::{Campaign, ClassResult, Setting, judge};
+use crate::diagnosis::oracle::KnownFault;
 use crate::members::Members;
 use crate::poll;
 use crate::writer::read_all;
@@ -24,6 +26,7 @@ use crate::writer::read_all;
 const ROUNDS: u32 = 50;
 /// The log messages of a member that has halted, and of one that lacks data which no peer has.
 const REFUSALS: [&str; 2] = ["this member has halted permanently", "no other member could give this member"];
+const REGISTERS_REFUSAL: &str = "this member has stopped serving registers";
 /// Number of rounds after which the cluster is replaced by a new one. This limits the accumulation of undetected damage
 /// and the length of the client history.
 const ROUNDS_PER_CLUSTER: u32 = 50;
@@ -38,6 +41,7 @@ const USED_PERCENT: u64 = 90;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum FlipOutcome {
     Served,
+    ServedWithoutRegisters,
     Refused,
 }
 
@@ -122,6 +126,10 @@ async fn round(campaign: &mut Campaign, rng: &mut Rng, outcomes: &mut BTreeMap<S
     for file in &files {
         *outcomes.entry(format!("{} {outcome:?}", kind(file))).or_default() += 1;
     }
+    if outcome == FlipOutcome::ServedWithoutRegisters {
+        ensure!(files.iter().any(|file| file == "registers/registers"), "registers lost after flips in {files:?}");
+        restore_registers(campaign, victim, &kept).await?;
+    }
     if outcome == FlipOutcome::Refused {
         std::fs::remove_dir_all(&data_dir)?;
         std::fs::rename(&kept, &data_dir)?;
@@ -131,6 +139,16 @@ async fn round(campaign: &mut Campaign, rng: &mut Rng, outcomes: &mut BTreeMap<S
         tokio::time::sleep(Duration::from_secs(51)).await;
     }
     Ok(u32::try_from(bits)?)
+}
+
+/// Checks that the status reports the member's lost registers, and then restores them from the data directory `kept`.
+async fn restore_registers(campaign: &mut Campaign, victim: usize, kept: &Path) -> Result<()> {
+    campaign.check_status(victim, &[KnownFault::DamagedRegisters(victim)]).await?;
+    let member = &mut campaign.members.list[victim];
+    member.signal(Signal::TERM)?;
+    member.ended(END_LIMIT).await?;
+    copy(&kept.join("registers"), &member.data_dir.join("registers")).await?;
+    campaign.members.start(victim)
 }
 
 /// Returns the file's category for the statistics, which is its path with the numbers replaced by placeholders.
@@ -170,7 +188,8 @@ async fn verdict(campaign: &mut Campaign, victim: usize, log_from: u64) -> Resul
         match serves(campaign, victim).await {
             Ok(revision) => {
                 same_everywhere(campaign, victim, revision).await?;
-                return Ok(FlipOutcome::Served);
+                let lacks_registers = campaign.members.list[victim].log_since(log_from).contains(REGISTERS_REFUSAL);
+                return Ok(if lacks_registers { FlipOutcome::ServedWithoutRegisters } else { FlipOutcome::Served });
             }
             Err(error) => last = error,
         }
