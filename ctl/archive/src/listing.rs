@@ -84,7 +84,7 @@ fn is_base(name: &ArchiveName) -> bool {
 
 impl ArchiveListing {
     /// All bases and segments, ordered by timeline and index.
-    pub fn links(&self) -> impl DoubleEndedIterator<Item = &ArchiveName> {
+    pub fn links(&self) -> impl DoubleEndedIterator<Item = &ArchiveName> + Clone {
         self.names.iter().filter(|name| name.first_index().is_some())
     }
 

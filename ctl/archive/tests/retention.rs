@@ -107,6 +107,7 @@ fn segments_after_a_log_gap_are_kept_because_a_later_base_snapshot_may_need_them
 #[test]
 fn retention_keeps_the_last_register_copy_made_before_the_oldest_base_snapshot() {
     assert_retention(0, &[base(5), registers(4), registers(6)], &[registers(1), registers(3)]);
+    assert_retention(0, &[base(5), registers(3), on(2, registers(4))], &[registers(2)]);
     assert_retention(0, &[base(5), registers(5)], &[registers(4)]);
     assert_retention(0, &[base(5), registers(6), registers(7)], &[]);
     assert_retention(5, &[base(3), on(2, base(8)), registers(2), registers(7)], &[registers(1)]);

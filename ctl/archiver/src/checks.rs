@@ -114,7 +114,11 @@ impl TimelineWriter<'_> {
         memory.unreadable = memory.unreadable.filter(|name| archive.listing.names.contains(name));
         // A conflict can be the result of failed reads, so every scan checks it again.
         if !is_current || !archive.conflicts.is_empty() {
-            archive.conflicts = self.folder.conflicts(&archive.listing).await?;
+            archive.conflicts = match self.folder.conflicts(&archive.listing).await {
+                // Retention must wait for the comparison, but new bases must not.
+                Err(error) if error.is_unreadable_object() => concurrent.clone(),
+                compared => compared?,
+            };
         }
         if is_current && !self.has_become_readable(memory).await {
             return Ok(());

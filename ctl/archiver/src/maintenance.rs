@@ -80,14 +80,13 @@ impl TimelineWriter<'_> {
         let mut read_back = BTreeMap::new();
         loop {
             let known = archiver.state().archive.clone();
-            let scanned = self.scan(&mut memory, &known).await.map(|found| self.adopt(found, &known.listing.names));
-            let is_scanned = scanned.is_ok();
-            let ensured = async { self.store_what_is_due(scanned?, copied).await }.await;
+            let scanned = self.scan(&mut memory, &known).await;
+            let is_base_due = scanned.clone().map(|found| self.adopt(found, &known.listing.names));
+            let ensured = async { self.store_what_is_due(is_base_due?, copied).await }.await;
             let succeeded = archiver.report(ArchiverActivity::Base, ensured).is_some();
-            // Delete expired objects even if an upload has failed, because the repository may be full. An earlier scan
-            // is no basis for that, because it lacks what other archivers have stored since.
-            if is_scanned {
-                self.prune_if_due(&mut read_back).await;
+            // Delete expired objects even if an upload has failed, because the repository may be full.
+            if let Ok(archive) = scanned {
+                self.prune_if_due(archive, &mut read_back).await;
             }
             self.check_histories(&mut memory).await;
             let scans = scans_per_log_listing(memory.objects, interval, longest);

@@ -84,9 +84,9 @@ impl Archiver {
         Ok(StartingPoint::NewTimeline(obstacle))
     }
 
-    /// Waits until the writer of `end` would have stored more if it were alive, and fails if it does. The cluster has had
-    /// an election since `end`, as a copy of its volumes has when it starts, and a copy must not continue the timeline of
-    /// a live original.
+    /// Waits until the writer of `end` would have stored more if it were alive, and fails if it does. The cluster has
+    /// had an election since `end`, as a copy of its volumes has when it starts, and a copy must not continue the
+    /// timeline of a live original.
     async fn await_silence(&self, folder: &ArchiveFolder, listing: &ArchiveListing, end: ArchiveName) -> Result<()> {
         let last_segment =
             listing.links().rfind(|name| name.timeline == end.timeline && name.kind != ArchiveObjectKind::Base);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_archive::{ArchiveExpiry, ArchiveListing, ArchiveName};
+use quorate_archive::{ArchiveEvidence, ArchiveExpiry, ArchiveListing, ArchiveName};
 use quorate_repository::FailureReason::{AccessDenied, Corrupt, DeletionRefused};
 use quorate_repository::Result;
 use quorate_repository::clock::Instant;
@@ -18,24 +18,26 @@ const LOCKED_RETRY: Duration = Duration::from_hours(1);
 const PAUSE_MARGIN_US: u64 = 60_000_000;
 
 impl TimelineWriter<'_> {
-    /// `read_back` holds the time at which each replacement was read.
-    pub(crate) async fn prune_if_due(&self, read_back: &mut BTreeMap<ArchiveName, Instant>) {
+    /// `archive` must be the result of one scan. With this archiver's later uploads but without those of others, it
+    /// would make their timelines look finished. `read_back` holds the time at which each replacement was read.
+    pub(crate) async fn prune_if_due(&self, archive: ArchiveEvidence, read_back: &mut BTreeMap<ArchiveName, Instant>) {
         let interval = self.archiver.options.check_interval();
         if Some(Instant::now()) < self.archiver.state().retention_due {
             return;
         }
         read_back.retain(|_, at| at.elapsed() < interval);
-        let pruned = self.prune(read_back).await.map_err(|error| error.about("expired objects cannot be removed"));
+        let pruned =
+            self.prune(archive, read_back).await.map_err(|error| error.about("expired objects cannot be removed"));
         if pruned.as_ref().is_err_and(|error| error.reason == DeletionRefused) {
             self.archiver.state().retention_due = Some(Instant::now() + LOCKED_RETRY.min(interval));
         }
         self.archiver.report(ArchiverActivity::Retention, pruned);
     }
 
-    async fn prune(&self, read_back: &mut BTreeMap<ArchiveName, Instant>) -> Result<()> {
+    async fn prune(&self, mut archive: ArchiveEvidence, read_back: &mut BTreeMap<ArchiveName, Instant>) -> Result<()> {
         let options = self.archiver.options;
         let pause_max_us = micros(options.base_every).saturating_mul(2).saturating_add(PAUSE_MARGIN_US);
-        let (keep_us, mut archive) = (micros(options.keep_for), self.archiver.state().archive.clone());
+        let keep_us = micros(options.keep_for);
         let ArchiveExpiry { mut expired, mut replacements } =
             archive.assess().expiry(keep_us, pause_max_us, unix_us())?;
         if expired.is_empty() && !std::mem::take(&mut archive.unreadable).is_empty() {

@@ -162,7 +162,7 @@ impl VerifyBackupArgs {
             return Err(error.into());
         }
         points.inventory = repository.inventory().await?;
-        report.warnings.extend(points.archive_warnings(Some(history)));
+        report.warnings.extend(points.archive_warnings(None));
         report.add_history(&points, history);
         Ok(report)
     }

@@ -85,9 +85,16 @@ impl ArchiveListing {
         };
         // The registers are kept from the oldest object that stays, whether or not the listing shows a base for it.
         let kept = self.links().filter(|name| replacement(name).is_none());
+        let continuing: BTreeSet<_> = kept.clone().map(|name| name.timeline).collect();
         let oldest_us = kept.map(|name| if is_base(name) && name.time_us > now_us { 0 } else { name.time_us }).min();
         let replaced_us = replacing.iter().map(|base| base.time_us).max();
         let registers = oldest_us.min(replaced_us).and_then(|time_us| usable.registers_at(time_us));
+        // A timeline that stays keeps a copy of its own, because another timeline may be a clone's.
+        let copies = usable.names.iter().filter(|name| name.kind == ArchiveObjectKind::Registers);
+        let old_copies = copies.filter(|name| registers.is_some_and(|last| name.time_us <= last.time_us));
+        let own_copies: BTreeMap<_, _> = old_copies.map(|name| (name.timeline, *name)).collect();
+        let next_copy =
+            |timeline| if continuing.contains(timeline) { own_copies.get(timeline).copied() } else { registers };
         let may_be_uploading = |name: &ArchiveName| {
             let has_base = match name.kind {
                 ArchiveObjectKind::Part(_) => self.names.contains(&name.owner()),
@@ -97,7 +104,7 @@ impl ArchiveListing {
         };
         for name in self.names.iter().filter(|name| name.time_us <= horizon_us || name.time_us > now_us) {
             let replaced_by = match name.subject().unwrap_or(*name).kind {
-                ArchiveObjectKind::Registers => registers.filter(|copy| name.time_us < copy.time_us),
+                ArchiveObjectKind::Registers => next_copy(&name.timeline).filter(|copy| name.time_us < copy.time_us),
                 _ => replacement(name).filter(|_| !may_be_uploading(name)),
             };
             expiry.expired.extend(replaced_by.and(Some(*name)));

@@ -57,17 +57,12 @@ impl ArchiveListing {
         spans.into_values().collect()
     }
 
-    /// Whether the names alone suggest that two timelines belong to one cluster, which only one of them still archives.
-    /// Their revisions must fit one log, and one of them must have stored a base after the other ended.
-    pub fn has_outlived_twin(&self, [one, other]: [TimelineSpan; 2]) -> bool {
-        let names = self.links().filter(|name| [one.number(), other.number()].contains(&name.timeline));
-        let (mut positions, mut has_later_base) = (BTreeSet::new(), false);
-        for name in names {
-            positions.insert((name.index, name.revision));
-            has_later_base |= is_base(name) && name.time_us > one.last.time_us.min(other.last.time_us);
-        }
-        let fits = |a: &(u64, i64), b: &(u64, i64)| a.0 < b.0 && a.1 <= b.1;
-        has_later_base && positions.into_iter().is_sorted_by(fits)
+    /// Whether the indexes and revisions in the names of two timelines could come from one log.
+    pub fn names_fit_one_log(&self, [earlier, later]: [TimelineSpan; 2]) -> bool {
+        let names = self.links().filter(|name| [earlier.number(), later.number()].contains(&name.timeline));
+        let positions: BTreeSet<_> = names.map(|name| (name.index, name.revision)).collect();
+        Some(later.last.index) >= earlier.first.first_index()
+            && positions.into_iter().is_sorted_by(|a, b| a.0 < b.0 && a.1 <= b.1)
     }
 
     /// The pairs of timelines that were written at the same time, with the earlier one first. A later timeline without

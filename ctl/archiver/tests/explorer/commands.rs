@@ -50,7 +50,7 @@ pub async fn verify(repository: &Repository, history: HistoryId, scratch: &Path)
         verifier.verify(repository, backup, |_, _| ()).await?;
     }
     let verified = repository.verify_archive(&mut points, history, ReplayScope::Everything).await?;
-    let warnings = [verified.warnings, points.archive_warnings(Some(history)), points.inventory.warnings()].concat();
+    let warnings = [verified.warnings, points.archive_warnings(None), points.inventory.warnings()].concat();
     let report =
         Report { windows: Vec::from_iter(verified.window), backups: backup.iter().map(identify).collect(), warnings };
     verified.new_damage.map_or(Ok(report), Err)

@@ -44,19 +44,18 @@ impl ArchiveFolder {
         let is_common = |index: &u64| numbers.iter().all(|timeline| of(*timeline).any(|name| name.touches(*index)));
         let last = earlier.last.index.min(later.last.index);
         let common: Vec<_> = ends.range(..=last).rev().copied().filter(is_common).take(ATTEMPTS_MAX).collect();
-        let mut is_permanent = !common.is_empty();
+        let mut denial = None;
         for index in common {
             match (self.log_at(listing, numbers[0], index).await, self.log_at(listing, numbers[1], index).await) {
                 (Ok(one), Ok(other)) => return Ok(!one.contradicts(&other)),
                 (Err(error), _) | (_, Err(error)) if !error.is_unreadable_object() => return Err(error),
-                reads => {
-                    is_permanent &=
-                        [reads.0, reads.1].into_iter().filter_map(Result::err).all(|e| e.reason != AccessDenied)
-                }
+                (Err(error), _) | (_, Err(error)) if error.reason == AccessDenied => denial = Some(error),
+                _ => {}
             }
         }
-        // An old overlap may be in cold storage or have a lost key, which must not leave the archive ambiguous.
-        Ok(is_permanent && listing.has_outlived_twin([earlier, later]))
+        // An old overlap may have expired in part, be in cold storage or have a lost key. Unlike a denial, that lasts,
+        // and must not leave the archive ambiguous.
+        denial.map_or_else(|| Ok(listing.names_fit_one_log([earlier, later])), Err)
     }
 
     async fn stored_at(&self, name: ArchiveName) -> Result<Option<Timestamp>> {
