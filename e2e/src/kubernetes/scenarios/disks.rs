@@ -30,7 +30,9 @@ pub async fn data_dir_lost(cluster: &Cluster) -> Result<String> {
     let before: Vec<String> = cluster.owned("statefulsets").await?.iter().map(|s| text(s, "/metadata/name")).collect();
     let (node, path) = directory(cluster, &victim).await?;
     let since = Instant::now();
-    cluster.node(&["exec", &node, "rm", "-rf", &format!("{path}/member")]).await?;
+    // Move the directory off the volume in one step, because the running member would re-create files during `rm`.
+    let moved = format!("{path}.lost");
+    cluster.node(&["exec", &node, "mv", &format!("{path}/member"), &moved]).await?;
     cluster.mine(&["delete", "pod", &format!("{victim}-0"), "--grace-period=0", "--force"]).await?;
     poll::until("a replacement", LIMIT, POLL, async || {
         let now: Vec<String> = cluster.owned("statefulsets").await?.iter().map(|s| text(s, "/metadata/name")).collect();
@@ -39,6 +41,7 @@ pub async fn data_dir_lost(cluster: &Cluster) -> Result<String> {
     })
     .await?;
     cluster.ready(3).await?;
+    cluster.node(&["exec", &node, "rm", "-rf", &moved]).await?;
     Ok(format!("{victim} replaced in {:.1} s", since.elapsed().as_secs_f64()))
 }
 
