@@ -176,12 +176,19 @@ impl ScrubPosition {
             self.body = Some((header, crc, 0, 0));
             return Ok(Some(HEADER_BYTES as u64));
         };
+        let truncated =
+            || corrupt(name, self.offset_bytes, format!("batch {} extends past the end of the file", header.seq));
         let left_bytes = u64::from(header.body_bytes) - done_bytes;
         if left_bytes == 0 {
             if body_crc != header.body_crc {
                 return Err(corrupt(name, self.offset_bytes, format!("batch {} does not match its crc", header.seq)));
             }
-            self.offset_bytes += batch_len_bytes(header.body_bytes as usize) as u64;
+            // A start also needs the padding after the body, which no checksum covers.
+            let end_bytes = self.offset_bytes + batch_len_bytes(header.body_bytes as usize) as u64;
+            if end_bytes > self.len_bytes {
+                return Err(truncated());
+            }
+            self.offset_bytes = end_bytes;
             (self.seq, self.chain) = (header.seq, crc);
             return Ok(Some(0));
         }
@@ -189,13 +196,7 @@ impl ScrubPosition {
         let from = self.offset_bytes + HEADER_BYTES as u64 + done_bytes;
         match disk.read_at(self.file, from, &mut piece) {
             Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                return Err(corrupt(
-                    name,
-                    self.offset_bytes,
-                    format!("batch {} extends past the end of the file", header.seq),
-                ));
-            }
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(truncated()),
             Err(error) => return Err(failed("reading", name)(error)),
         }
         let read_bytes = piece.len() as u64;

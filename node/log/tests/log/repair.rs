@@ -450,6 +450,18 @@ pub(crate) fn scrub(disk: &FaultyDisk, log: &Log<FaultyDisk>) -> Vec<String> {
 }
 
 #[test]
+fn a_scrub_detects_a_segment_that_ends_inside_the_padding_of_its_last_batch() {
+    let (disk, ..) = long_log();
+    let (log, _) = Log::open(disk.clone(), options(9), Some(&ID)).expect("opens");
+    let names = segments_of(&disk);
+    for name in &names {
+        let last_used = disk.medium(name).expect("is there").iter().rposition(|byte| *byte != 0).expect("not empty");
+        disk.truncate(name, (last_used + 1).next_multiple_of(4096) - 1);
+    }
+    assert_eq!(scrub(&disk, &log), names);
+}
+
+#[test]
 fn a_scrub_detects_and_repairs_corruption_while_the_log_is_open() {
     let (disk, model, peer) = long_log();
     let (log, _) = Log::open(disk.clone(), options(9), Some(&ID)).expect("opens");
