@@ -72,7 +72,11 @@ impl MemberFiles {
             Ok(mut disk) => loop {
                 match scrub.step(&mut disk) {
                     Ok(Scrubbed::Bytes(bytes)) => pace(bytes)?,
-                    Ok(Scrubbed::Pass { .. }) => return ControlFlow::Continue(()),
+                    // The log does not flush its removals, so a power cut could bring back a segment that was not read.
+                    Ok(Scrubbed::Pass { .. }) => match self.dir.join(LOG).sync() {
+                        Ok(()) => return ControlFlow::Continue(()),
+                        Err(error) => break error.into(),
+                    },
                     Err(LogError::Corrupt { file, offset_bytes, what }) => {
                         damage.log.insert(file, format!("at byte {offset_bytes}: {what}"));
                     }
