@@ -60,6 +60,14 @@ impl TimelineWriter<'_> {
             }
         }
         let expired = ArchiveListing { names: expired.into_iter().collect() };
+        // A timeline that expires as a whole may belong to another archiver, so confirm that it has really ended.
+        for last in archive.listing.timelines().into_iter().map(|span| span.last) {
+            if expired.names.contains(&last)
+                && self.folder.links_from(last.timeline, last.index).await?.0.last() > Some(&last)
+            {
+                return Ok(());
+            }
+        }
         // The status must not offer these points once the deletion has begun. The next scan finds any that remain.
         self.archiver.state().archive.listing.names.retain(|name| !expired.names.contains(name));
         let deleted = self.folder.delete_expired(&expired).await;
