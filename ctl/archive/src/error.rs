@@ -11,7 +11,7 @@ pub enum ArchiveError {
     #[error("the archive is damaged: {0}: restore to an earlier point or from a backup")]
     Damaged(String),
     #[error(
-        "two copies of the cluster appear to have archived at the same time, in {0}: choose with --timeline, or stop the unwanted copy and delete its timeline"
+        "two copies of the cluster appear to have archived at the same time, in {0}: restore with --timeline, or stop the unwanted copy and delete its timeline"
     )]
     TwoWriters(String),
     #[error("{0} needs a newer release of Quorate")]

@@ -221,7 +221,7 @@ impl TimelineWriter<'_> {
         let (options, mut state) = (self.archiver.options, self.archiver.state());
         archive.listing.names.extend(state.archive.listing.names.difference(known));
         if let Some(conflict) = archive.assess().conflict.filter(|_| state.archive.conflicts.is_empty()) {
-            (self.archiver.log)(&format!("warning: {conflict}"));
+            (self.archiver.log)(&format!("warning: {conflict}; this archiver writes timeline {}", self.timeline));
         }
         let before = std::mem::replace(&mut state.archive, archive).listing;
         state.is_scanned = true;

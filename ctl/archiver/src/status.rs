@@ -94,7 +94,12 @@ impl ArchiverState {
             reason.error(format!("the archive is more than {max_lag:?} behind and is waiting for the {cause}"))
         });
         let error = self.failures.values().next().map(|(error, _)| error.clone()).or(overdue);
-        let warnings = assessment.conflict.iter().map(ToString::to_string).chain(self.other_writer.clone()).collect();
+        let warnings = assessment
+            .conflict
+            .iter()
+            .map(|conflict| format!("{conflict}; this archiver writes timeline {}", self.timeline))
+            .chain(self.other_writer.clone())
+            .collect();
         ArchiverStatus {
             history: self.history.filter(|_| self.is_scanned),
             window,

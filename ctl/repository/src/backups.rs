@@ -142,7 +142,7 @@ pub(crate) async fn check_file(manifest: &BackupManifest, path: &Path) -> Result
     let check = move |file: BackupFile| {
         let live_keys = file.live_keys()?;
         if (live_keys.revision(), live_keys.key_hash()?.to_string()) != expected {
-            return Err(Corrupt.error("the data does not match its manifest; use another backup"));
+            return Err(Corrupt.error("the data does not match its manifest"));
         }
         Ok(file)
     };

@@ -123,7 +123,7 @@ impl Keyring {
     pub(crate) fn open(&self, path: &str, object: &Bytes) -> Result<Bytes> {
         let checked = object.split_last_chunk().filter(|(body, stored)| checksum(path, body) == **stored);
         match checked.and_then(|(body, _)| body.split_first_chunk()) {
-            None => Err(Corrupt.error("the object is damaged or was renamed; use another backup")),
+            None => Err(Corrupt.error("the object is damaged or was renamed")),
             Some((PLAIN, _)) if self.refuses_plain => Err(WrongKey.error(format!(
                 "the object is not encrypted; to accept such objects, add the line `{ALLOW_PLAIN}` to the key file"
             ))),

@@ -5,7 +5,7 @@ use std::path::Path;
 use jiff::Timestamp;
 use quorate_archive::{RestoreTarget, timestamp};
 
-use crate::error::FailureReason::LogGap;
+use crate::error::FailureReason::{Corrupt, LogGap};
 use crate::error::Result;
 use crate::history::HistoryId;
 use crate::inventory::StoredBackup;
@@ -53,7 +53,11 @@ impl Repository {
                 fetched = Ok(state);
             }
         }
-        let mut state = fetched?;
+        let mut state = fetched.map_err(|error| match error.reason {
+            Corrupt => Corrupt
+                .error(format!("{error}; `quoratectl backup list` shows what --backup or --to-revision can restore")),
+            _ => error,
+        })?;
         state.warnings.extend(points.inventory.warnings());
         if state.keys == 0 && state.revision >= 2 {
             state.warnings.push(format!("the cluster had no keys at revision {}", state.revision));

@@ -29,6 +29,7 @@ mod service;
 mod store;
 mod system;
 mod verify;
+mod xml;
 
 pub use archive::{
     ArchiveFolder, ArchiveReader, ArchiveVerification, ArchivedBase, HistorySuccession, LogScan, LogScanner,

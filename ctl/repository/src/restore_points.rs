@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use quorate_archive::{ArchiveError, ArchiveEvidence, ArchiveWindow, RestoreTarget, timestamp};
+use quorate_archive::{ArchiveError, ArchiveEvidence, ArchiveObjectKind, ArchiveWindow, RestoreTarget, timestamp};
 
 use crate::clock;
 use crate::common_cut::common_cut;
@@ -125,7 +125,8 @@ impl RestorePoints {
             let assessment = archive.assess();
             warnings.extend(self.unreadable.get(history).cloned());
             warnings.extend(assessment.damaged.last().map(|name| {
-                format!("the log archive of {history} is damaged at {name}; the reported windows leave out what cannot be restored")
+                let parts = if name.kind == ArchiveObjectKind::Base { " or one of its parts" } else { "" };
+                format!("in the log archive of {history}, {name}{parts} was found damaged: if it has been recovered, run `quoratectl backup verify`")
             }));
             warnings.extend(assessment.obstacle_to_latest().map(|error| {
                 format!("the latest state cannot be restored from the log archive of {history}: {error}")
@@ -338,8 +339,10 @@ impl Repository {
             chosen.add_archive(history, archive);
         }
         if chosen.windows.is_empty() {
-            let remedy = "copy the number from a warning of `quoratectl backup list`";
-            return Err(BackupNotFound.error(format!("--timeline {timeline} has no base snapshot: {remedy}")));
+            let remedy = "omit the flag, and choose one of the timelines that the error then names";
+            return Err(
+                BackupNotFound.error(format!("--timeline {timeline} does not exist or has no base snapshot: {remedy}"))
+            );
         }
         Ok(chosen)
     }

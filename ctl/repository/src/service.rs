@@ -11,7 +11,7 @@ use url::Url;
 
 use crate::error::FailureReason::{AccessDenied, StorageUnreachable};
 use crate::error::{RepositoryError, Result, describe};
-use crate::store::unescape;
+use crate::xml::unescape;
 
 type AnyError = Box<dyn Error + Send + Sync>;
 

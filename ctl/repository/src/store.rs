@@ -11,7 +11,6 @@ mod responses;
 mod retry;
 #[cfg(test)]
 mod tests;
-mod xml;
 
 use std::collections::HashSet;
 use std::io;
@@ -34,7 +33,6 @@ use crate::service::StorageService;
 pub use deletion::RefusedDeletions;
 pub use pages::LISTING_PAGE;
 pub(crate) use responses::CheckedResponses;
-pub(crate) use xml::unescape;
 
 /// The maximum number of concurrent requests for small objects.
 pub(crate) const CONCURRENCY: usize = 8;

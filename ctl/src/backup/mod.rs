@@ -33,7 +33,7 @@ pub enum BackupCommand {
     Scan(scan::ScanBackupsArgs),
     /// Remove expired backups and abandoned uploads from a repository
     Prune(manage::PruneBackupsArgs),
-    /// Remove one backup from a repository
+    /// Remove a backup, a history or a timeline from a repository
     Delete(manage::DeleteBackupArgs),
     /// Write a backup or a point in time from a repository to a file
     Fetch(fetch::FetchBackupArgs),

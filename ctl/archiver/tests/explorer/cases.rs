@@ -222,6 +222,7 @@ fn a_clone_makes_the_archive_ambiguous_until_its_timeline_is_deleted() {
         // The oracle must not take this deletion for one by retention.
         world(|w| w.keep_for = 0);
         assert_eq!(repository.archive(primary_history()).delete_timeline(timeline_of(1)).await, Ok(true));
+        assert!(repository.archive(primary_history()).delete_timeline(timeline_of(0)).await.is_err());
         settle().await;
         assert_eq!(scenario.archivers[0].archiver.status().warnings, [""; 0]);
         assert_eq!(users::restore(&RestoreSelector::default(), None).await.unwrap().revision, 6);

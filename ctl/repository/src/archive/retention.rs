@@ -4,6 +4,7 @@ use quorate_archive::{ArchiveListing, ArchiveName, ArchiveObjectKind};
 
 use super::folder::ArchiveFolder;
 use super::listing::name_below;
+use crate::error::FailureReason::InvalidConfiguration;
 use crate::error::Result;
 use crate::store::RefusedDeletions;
 
@@ -39,9 +40,14 @@ impl ArchiveFolder {
         result
     }
 
-    /// Deletes all objects of a timeline, and returns whether it had any.
+    /// Deletes all objects of a timeline, and returns whether it had any. Fails if no other timeline has a base.
     pub async fn delete_timeline(&self, timeline: u64) -> Result<bool> {
         let mut listing = self.summary().await?;
+        let bases = listing.bases();
+        if !bases.is_empty() && bases.iter().all(|base| base.timeline == timeline) {
+            let why = "is the only one that can be restored, so nothing was removed";
+            return Err(InvalidConfiguration.error(format!("--timeline {timeline} {why}: check the number")));
+        }
         listing.names.retain(|name| name.timeline == timeline);
         self.delete_expired(&listing).await.map(|()| !listing.names.is_empty())
     }

@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use super::StoredObject;
-use super::xml::is_foreign;
+use crate::xml::is_foreign;
 
 /// The maximum number of passes over a directory. The limit is needed because a busy folder or a dangling link adds a
 /// name in every pass.

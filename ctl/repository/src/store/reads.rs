@@ -20,7 +20,7 @@ fn naming(error: RepositoryError, location: &ObjectPath) -> RepositoryError {
 }
 
 fn missing(path: &str) -> RepositoryError {
-    Corrupt.error(format!("{path} is missing; use another backup"))
+    Corrupt.error(format!("{path} is missing"))
 }
 
 /// Whether a read of the first byte failed only because the object is empty or the service ignores ranges.

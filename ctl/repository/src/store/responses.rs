@@ -8,8 +8,8 @@ use reqwest::Method;
 
 use super::OBJECT_BYTES_MAX;
 use super::retry::record_progress;
-use super::xml::{self, ListingKind};
 use crate::error::RepositoryError;
+use crate::xml::{self, ListingKind};
 
 /// How much of a body is examined to recognize an error page.
 const PREVIEW_BYTES: usize = 1_024;

@@ -3,6 +3,7 @@ use object_store::client::HttpClient;
 use super::mock::{MockAnswer, MockStorage, run};
 use super::*;
 use crate::FailureReason::{self, BucketNotFound, Corrupt, StorageFull, StorageUnreachable};
+use crate::xml;
 
 const NEVER: u64 = 100_000;
 

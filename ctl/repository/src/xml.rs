@@ -8,7 +8,7 @@ use std::io;
 use crate::error::{RepositoryError, Result};
 
 #[derive(Clone, Copy)]
-pub(super) enum ListingKind {
+pub(crate) enum ListingKind {
     /// ListObjectsV2, which continues with a token.
     WithToken,
     /// A listing of versions, or any listing of Azure.
@@ -59,7 +59,7 @@ fn error_document(xml: &str) -> RepositoryError {
 }
 
 /// Fails if the body of a successful response is an error document or a web page.
-pub(super) fn ensure_no_error_page(body: &str) -> Result<()> {
+pub(crate) fn ensure_no_error_page(body: &str) -> Result<()> {
     match tags(body).next().filter(|_| body.trim_start().starts_with('<')).map(|root| root.name) {
         Some("Error") => Err(error_document(body)),
         Some("html" | "HTML") => Err(RepositoryError::outage("the response is a web page")),
@@ -68,7 +68,7 @@ pub(super) fn ensure_no_error_page(body: &str) -> Result<()> {
 }
 
 /// Returns one page of a listing without its foreign names. Fails if the page is incomplete or cannot be continued.
-pub(super) fn checked_listing(kind: ListingKind, xml: &str) -> Result<String> {
+pub(crate) fn checked_listing(kind: ListingKind, xml: &str) -> Result<String> {
     let mut tags = tags(xml);
     let root = tags.next().ok_or_else(|| RepositoryError::outage("the response to a listing has no XML document"))?;
     if root.name == "Error" {
@@ -114,7 +114,7 @@ pub(super) fn checked_listing(kind: ListingKind, xml: &str) -> Result<String> {
 }
 
 /// Whether `object_store` cannot address an object of this name. Quorate never writes such a name.
-pub(super) fn is_foreign(name: &str) -> bool {
+pub(crate) fn is_foreign(name: &str) -> bool {
     name.starts_with('/') || object_store::path::Path::parse(name).is_err()
 }
 
