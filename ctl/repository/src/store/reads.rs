@@ -126,8 +126,7 @@ impl Repository {
     pub(crate) async fn isolate<T, F: Future<Output = Result<T>>>(&self, read: impl Fn() -> F) -> Result<Result<T>> {
         match read().await {
             Err(error) if !matches!(error.reason, Corrupt | WrongKey | ColdStorage | UnsupportedFormat) => {
-                // With retries, the listing would wait for the end of the outage that it is meant to detect.
-                Repository { retries: false, ..self.clone() }.entries().await?;
+                self.entries().await?;
                 Ok(read().await)
             }
             result => Ok(result),
