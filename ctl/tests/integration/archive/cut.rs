@@ -112,9 +112,10 @@ async fn a_restored_multi_cluster_backup_is_transactionally_consistent() {
     for account in 0..ACCOUNTS {
         transfer(&clients, account).await.unwrap();
     }
-    let report = rig.succeed(&format!("{} --no-verify", cut_of(restored.each_ref())));
+    let report = rig.succeed(&format!("{} --no-verify --name last", cut_of(restored.each_ref())));
     assert!(report["warnings"].is_null(), "{report}");
-    assert_eq!(fetched_total(&rig, ""), TOTAL);
+    // The originals stored a cut after the copies had started, so the restore must name what it wants.
+    assert_eq!(fetched_total(&rig, "--backup last"), TOTAL);
 }
 
 #[test]

@@ -129,7 +129,7 @@ async fn scans_distinguish_missing_and_damaged_backups_from_unreachable_storage(
         assert_eq!(rig.run(&format!("fetch out.db {flags} --backup {name}"))["ok"], state == "Intact", "{name}");
     }
     let listed = rig.succeed(&format!("list {flags}"));
-    assert_eq!(listed["backups"].as_array().unwrap().iter().filter(|backup| backup["status"] == "damaged").count(), 2);
+    assert_eq!(listed["backups"].as_array().unwrap().iter().filter(|backup| backup["status"] == "damaged").count(), 3);
 
     rig.objects(".registers").iter().for_each(|copy| truncate(copy));
     wait_for("a new copy of the registers", || (rig.objects(".registers").len() == 2).then_some(()));
