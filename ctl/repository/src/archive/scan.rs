@@ -18,7 +18,7 @@ use quorate_archive::{ArchiveEvidence, ArchiveListing, ArchiveName, ArchiveObjec
 use super::folder::ArchiveFolder;
 use super::readable::UnreadableRanges;
 use crate::clock::Instant;
-use crate::error::FailureReason::{ColdStorage, Corrupt, WrongKey};
+use crate::error::FailureReason::{ColdStorage, Corrupt, StorageUnreachable, WrongKey};
 use crate::error::Result;
 use crate::history::{HistoryId, HistoryWindow};
 use crate::store::{Repository, StoredObject};
@@ -27,6 +27,8 @@ use crate::store::{Repository, StoredObject};
 /// the objects whose modification time is furthest after their expected upload time. The limit matters in a copied
 /// repository, where every object has a late modification time.
 const UNKNOWN_OBJECTS_READ_MAX: usize = 16;
+/// A scan stops reading suspicious objects after this many have timed out, because each takes the whole time limit.
+const OUTAGES_MAX: usize = 2;
 /// The number of objects whose size and modification time the scanner remembers.
 const RECENT_OBJECTS: usize = 2_000;
 
@@ -192,12 +194,13 @@ impl LogScanner {
     }
 
     async fn find_damage(&mut self, folder: &ArchiveFolder, pass: &ListingPass) -> Result<()> {
+        let mut outages = 0;
         for name in pass.changed.iter().chain(pass.late.iter().map(|(_, name)| name)) {
             let read = || async { folder.noting_read(*name, folder.repository.get(&folder.path(*name)).await).await };
-            if !self.records.contains(&name.damage_record())
-                && folder.repository.isolate(read).await?.is_err_and(|error| error.reason == Corrupt)
-            {
-                self.records.insert(name.damage_record());
+            if outages < OUTAGES_MAX && !self.records.contains(&name.damage_record()) {
+                let reason = folder.repository.isolate(read).await?.err().map(|error| error.reason);
+                outages += usize::from(reason == Some(StorageUnreachable));
+                self.records.extend((reason == Some(Corrupt)).then(|| name.damage_record()));
             }
         }
         for base in pass.bases.keys() {
