@@ -166,7 +166,7 @@ impl ChangeReplay {
         }
         let mut entries = segment.entries.iter().filter(|entry| entry.index > applied).peekable();
         let mut revisions = Vec::new();
-        for mark in [&segment.start].into_iter().chain(&segment.marks).filter(|mark| mark.index >= applied) {
+        for mark in segment.all_marks().filter(|mark| mark.index >= applied) {
             while let Some(entry) = entries.next_if(|entry| entry.index <= mark.index) {
                 revisions.extend(self.apply(entry, mark)?);
             }

@@ -129,7 +129,7 @@ impl LogReplay {
         let applied = self.machine.applied_index();
         let (overlap, mut entries) = segment.entries.split_at(segment.entries.partition_point(|e| e.index <= applied));
         self.check_overlap(segment.start.index, overlap)?;
-        for mark in [&segment.start].into_iter().chain(&segment.marks).filter(|mark| mark.index >= applied) {
+        for mark in segment.all_marks().filter(|mark| mark.index >= applied) {
             if self.is_done() {
                 break;
             }

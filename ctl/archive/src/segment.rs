@@ -154,7 +154,7 @@ impl LogSegment {
         let indexes = (self.start.index..self.end().index).map(|index| index + 1);
         let is_valid = self.name(name.timeline) == *name
             && self.entries.iter().map(|entry| entry.index).eq(indexes)
-            && [&self.start].into_iter().chain(&self.marks).is_sorted_by(|a, b| a.index < b.index);
+            && self.all_marks().is_sorted_by(|a, b| a.index < b.index);
         is_valid.then_some(()).ok_or_else(|| damaged(format!("the contents of {name} do not match its name")))
     }
 }

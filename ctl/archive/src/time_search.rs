@@ -112,7 +112,7 @@ impl TimeSearch {
         if self.is_past || !has_time {
             (self.skew_us, self.step_us) = (segment.skew_us, segment.step_us);
         }
-        for mark in [&segment.start].into_iter().chain(&segment.marks) {
+        for mark in segment.all_marks() {
             self.visit(*mark);
         }
     }

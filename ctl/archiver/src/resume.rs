@@ -31,7 +31,7 @@ pub(crate) struct TimelineEnd {
     pub index: u64,
 }
 
-pub(crate) enum StartingPoint {
+pub(crate) enum TimelineChoice {
     Resume {
         timeline: u64,
         after: LogMark,
@@ -43,13 +43,13 @@ pub(crate) enum StartingPoint {
 impl Archiver {
     /// Finds the newest timeline whose end is a state of this cluster. The timeline is continued even if it has a gap,
     /// because the objects in the gap may be missing only from the listing, or may be recovered.
-    pub(crate) async fn starting_point(
+    pub(crate) async fn choose_timeline(
         &self,
         folder: &ArchiveFolder,
         listing: &ArchiveListing,
         ended: Option<TimelineEnd>,
         term: u64,
-    ) -> Result<StartingPoint> {
+    ) -> Result<TimelineChoice> {
         let (mut spans, mut obstacle) = (listing.timelines(), None);
         for _ in 0..TIMELINES_TRIED_MAX {
             let Some(end) = ArchiveName::newest(spans.iter().map(|span| &span.last)).copied() else { break };
@@ -72,16 +72,16 @@ impl Archiver {
                     if after.term != term {
                         self.await_silence(folder, listing, end).await?;
                     }
-                    return Ok(StartingPoint::Resume { timeline: end.timeline, after });
+                    return Ok(TimelineChoice::Resume { timeline: end.timeline, after });
                 }
                 Err(error) if error.reason == LogDiverged => obstacle = Some(error),
                 Err(error) if error.reason == LogGap || error.is_unreadable_object() => {
-                    return Ok(StartingPoint::NewTimeline(Some(error)));
+                    return Ok(TimelineChoice::NewTimeline(Some(error)));
                 }
                 Err(error) => return Err(error),
             }
         }
-        Ok(StartingPoint::NewTimeline(obstacle))
+        Ok(TimelineChoice::NewTimeline(obstacle))
     }
 
     /// Waits until the writer of `end` would have stored more if it were alive, and fails if it does. The cluster has

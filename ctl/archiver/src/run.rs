@@ -32,7 +32,7 @@ use quorate_repository::clock::{sleep, timeout};
 
 use crate::archiver::{Archiver, RETRY_PAUSE};
 use crate::clock::{own_mark, unix_us};
-use crate::resume::{StartingPoint, TimelineEnd};
+use crate::resume::{TimelineChoice, TimelineEnd};
 use crate::shipping::TimelineWriter;
 use crate::status::ArchiverActivity;
 
@@ -95,12 +95,12 @@ impl Archiver {
         self.state().waits_for_cluster = false;
         let folder = self.repository.archive(history);
         let listing = folder.summary().await?;
-        let (timeline, start) = match self.starting_point(&folder, &listing, ended, now.term).await? {
-            StartingPoint::Resume { timeline, after } => {
+        let (timeline, start) = match self.choose_timeline(&folder, &listing, ended, now.term).await? {
+            TimelineChoice::Resume { timeline, after } => {
                 (self.log)(&format!("history {history}: resuming after revision {}", after.revision));
                 (timeline, after)
             }
-            StartingPoint::NewTimeline(obstacle) => {
+            TimelineChoice::NewTimeline(obstacle) => {
                 folder.ensure_can_begin_window(&listing, obstacle.as_ref()).await?;
                 if let Some(error) = obstacle {
                     *denials += u32::from(error.reason == AccessDenied);

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::stream::{self, BoxStream, StreamExt};
-use quorate_archiver::ClusterLogClient;
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use quorate_archiver::{ArchivedCluster, ClusterLogClient};
 use quorate_client::{Client, ClientConfig};
 use quorate_proto::quorate::v1::replica_source::Kind;
 use quorate_proto::quorate::v1::replica_status::Role;
@@ -119,12 +119,8 @@ impl LogSource {
         match self {
             LogSource::Cluster(cluster, _) => {
                 cluster.log.survey().await?;
-                let download = cluster.log.snapshot(history_of(id)).await?;
-                let mark = download.mark;
-                let chunks = stream::try_unfold(download, |mut download| async move {
-                    Ok::<_, FollowError>(download.chunk().await?.map(|chunk| (chunk, download)))
-                });
-                Ok(SourceCopy { mark, chunks: chunks.boxed() })
+                let (mark, chunks) = cluster.log.base(history_of(id)).await?;
+                Ok(SourceCopy { mark, chunks: chunks.err_into().boxed() })
             }
             LogSource::Archive(repository, _) => {
                 let base = repository.archived_base(Some(history_of(id)), before_us).await?;
