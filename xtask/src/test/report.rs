@@ -131,7 +131,7 @@ fn summary(results: &[PartResult], unselected: &[String]) -> String {
             PartOutcome::Passed => "ok",
             PartOutcome::Unchanged => "unchanged since it passed",
             PartOutcome::Failed(error) => {
-                // Repeat the error here, because CI systems often keep only the end of a long log.
+                // Repeat the error after the table, because CI systems often keep only the end of a long log.
                 let _ = writeln!(errors, "\n=== {name} failed: {error}");
                 "FAILED"
             }
@@ -148,7 +148,7 @@ fn summary(results: &[PartResult], unselected: &[String]) -> String {
         .chain(results.iter().flat_map(|result| &result.left_out).chain(unselected).cloned())
         .map(|line| format!("  {line}\n"))
         .collect();
-    format!("{errors}\n{table}{}{left_out}", if left_out.is_empty() { "" } else { "left out:\n" })
+    format!("\n{table}{}{left_out}{errors}", if left_out.is_empty() { "" } else { "left out:\n" })
 }
 
 fn verdict(results: &[PartResult], is_strict: bool) -> Result<()> {
