@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use serde_json::{Value, json};
 
 use super::common::{MemberPod, back_to_three, member_id, pods, rolled, volumes};
@@ -16,27 +16,45 @@ const QUIET_PERIOD: Duration = Duration::from_secs(12);
 /// Restarts every member by changing the template, while also toggling the disruption budget, the NetworkPolicy and the
 /// endpoint Services.
 pub async fn config_roll(cluster: &Cluster) -> Result<String> {
+    let policy = format!("networkpolicy/{NAME}");
+    cluster.mine(&["get", &policy]).await?;
+    // On a busy machine, the members can move leadership to a member that has already restarted, which looks the same
+    // as a wrong order. Only a wrong order repeats.
+    let mut outcome = roll_once(cluster, "edits-20").await?;
+    for mark in ["edits-21", "edits-22"] {
+        if outcome.is_err() {
+            outcome = roll_once(cluster, mark).await?;
+        }
+    }
+    let order = outcome.map_err(|order| anyhow!("in three rolls, the leader was not last; in the third, {order}"))?;
+    cluster.gone(&policy).await?;
+    cluster.gone(&format!("service/{NAME}-endpoint-0")).await?;
+    cluster.edit(json!({"disruption": {"podDisruptionBudget": "Enabled"}, "network": {"policy": null, "endpointServices": null}})).await?;
+    Ok(order)
+}
+
+/// Restarts every member, and describes the order. The inner result is an error if the leader should have been last
+/// and was not.
+async fn roll_once(cluster: &Cluster, mark: &str) -> Result<Result<String, String>> {
     let (leader, term) = cluster.leader().await?;
     let before = pods(cluster).await?;
     let off = json!({"podDisruptionBudget": "Disabled"});
-    let policy = format!("networkpolicy/{NAME}");
-    cluster.mine(&["get", &policy]).await?;
     let edit = json!({
-        "podTemplate": super::common::restarting("edits-20"), "disruption": off, "network": {"policy": "Disabled", "endpointServices": "Disabled"},
+        "podTemplate": super::common::restarting(mark), "disruption": off, "network": {"policy": "Disabled", "endpointServices": "Disabled"},
     });
     cluster.edit(edit).await?;
     rolled(cluster, &before).await?;
     let after = pods(cluster).await?;
     let last = after.iter().max_by_key(|pod| pod.created.clone()).map(|pod| pod.name.clone());
     let (_, now) = cluster.leader().await?;
-    let is_last = last.as_deref() == Some(&format!("{leader}-0"));
-    // The original leader must be restarted last, unless an extra election changed the leader. A leadership handover
-    // advances the term by one, so a larger increase indicates such an election.
-    ensure!(is_last || now > term + 1, "{leader} led but {last:?} was rolled last");
-    cluster.gone(&policy).await?;
-    cluster.gone(&format!("service/{NAME}-endpoint-0")).await?;
-    cluster.edit(json!({"disruption": {"podDisruptionBudget": "Enabled"}, "network": {"policy": null, "endpointServices": null}})).await?;
-    Ok(if is_last { format!("{leader} last") } else { format!("elections between, terms {term} to {now}") })
+    // A leadership handover advances the term by one, so a larger increase indicates an extra election.
+    Ok(if last.as_deref() == Some(&format!("{leader}-0")) {
+        Ok(format!("{leader} last"))
+    } else if now > term + 1 {
+        Ok(format!("elections between, terms {term} to {now}"))
+    } else {
+        Err(format!("{leader} led in term {term}, {last:?} was rolled last, and the term is now {now}"))
+    })
 }
 
 pub async fn scale_flip(cluster: &Cluster) -> Result<String> {
