@@ -4,8 +4,9 @@
 //! the same evidence.
 
 use crate::error::ArchiveError;
-use crate::listing::{ArchiveExpiry, ArchiveListing, ReplayPlan};
+use crate::listing::{ArchiveExpiry, ArchiveListing, LoggedBackup, ReplayPlan, TimelineSpan};
 use crate::name::ArchiveName;
+use crate::segment::LogSegment;
 use crate::target::{ArchiveWindow, RestoreTarget};
 
 /// What a process has observed of one archive.
@@ -18,6 +19,8 @@ pub struct ArchiveEvidence {
     pub unreadable: Vec<ArchiveName>,
     /// The pairs of timelines that were written at the same time, and were not found to hold the same log.
     pub conflicts: Vec<[u64; 2]>,
+    /// The timelines that a backup from their time does not continue, each with such a backup.
+    pub foreign_backups: Vec<(u64, LoggedBackup)>,
 }
 
 #[derive(Debug)]
@@ -38,10 +41,38 @@ impl ArchiveEvidence {
         let listed = &self.listing;
         let usable = ArchiveListing { names: listed.names.iter().chain(&self.unreadable).copied().collect() }.intact();
         let damaged = listed.names.difference(&listed.intact().names).copied().collect();
-        let mut pairs = listed.concurrent_timelines().into_iter();
-        let conflict = pairs.find(|pair| self.conflicts.contains(&pair.map(|span| span.number())));
-        let conflict = conflict.map(|[earlier, later]| ArchiveError::TwoWriters(format!("{earlier} and {later}")));
-        ArchiveAssessment { listed, windows: usable.windows(), usable, damaged, conflict }
+        ArchiveAssessment { listed, windows: usable.windows(), usable, damaged, conflict: self.conflict(|_, _| true) }
+    }
+
+    /// Returns why a replica must not apply the segment `name`, which continues its state. `followed` is the timeline
+    /// that the replica has read so far.
+    ///
+    /// A replica stays on its timeline during a conflict. It stops only where a copy of the cluster may have taken that
+    /// timeline over, which the original shows afterwards with a new timeline or a backup.
+    pub fn doubt_about(&self, name: ArchiveName, segment: &LogSegment, followed: Option<u64>) -> Option<ArchiveError> {
+        let is_change = followed.is_some_and(|followed| followed != name.timeline);
+        self.conflict(|timeline, rival_us| {
+            timeline == name.timeline
+                && (is_change || (segment.may_be_of_copy && rival_us >= segment.start.complete_us))
+        })
+    }
+
+    /// Returns the first conflict that `counts` accepts. It gets the timeline that was there first, and the time at
+    /// which the other writer appeared.
+    fn conflict(&self, counts: impl Fn(u64, u64) -> bool) -> Option<ArchiveError> {
+        let is_conflict = |[earlier, later]: &[TimelineSpan; 2]| {
+            self.conflicts.contains(&[earlier.number(), later.number()])
+                && counts(earlier.number(), later.first.time_us)
+        };
+        if let Some([earlier, later]) = self.listing.concurrent_timelines().into_iter().find(is_conflict) {
+            return Some(ArchiveError::TwoWriters(format!("{earlier} and {later}")));
+        }
+        self.foreign_backups.iter().filter(|(number, backup)| counts(*number, backup.began_us)).find_map(
+            |(number, backup)| {
+                let timeline = self.listing.timelines().into_iter().find(|span| span.number() == *number)?;
+                Some(ArchiveError::ForeignBackup { backup: backup.name.clone(), timeline: timeline.to_string() })
+            },
+        )
     }
 }
 

@@ -14,6 +14,10 @@ pub enum ArchiveError {
         "two copies of the cluster appear to have archived at the same time, in {0}: restore with --timeline, or stop the unwanted copy and delete its timeline"
     )]
     TwoWriters(String),
+    #[error(
+        "two copies of the cluster appear to have run at the same time, because backup {backup} does not continue {timeline}: restore with --backup NAME or --timeline, or stop the unwanted copy and delete what it has stored"
+    )]
+    ForeignBackup { backup: String, timeline: String },
     #[error("{0} needs a newer release of Quorate")]
     Newer(String),
     #[error("no consistent cut: {0}")]

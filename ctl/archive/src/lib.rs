@@ -25,7 +25,9 @@ pub use changes::{ChangePage, ChangeQuery, ChangeReplay};
 pub use cut::{CutSource, SettledCluster, consistent_cut};
 pub use error::ArchiveError;
 pub use format::{decode_object, encode_object};
-pub use listing::{ArchiveExpiry, ArchiveListing, REGISTERS_PERIOD_US, ReplayPlan, TimelineSpan};
+pub use listing::{
+    ArchiveExpiry, ArchiveListing, BackupComparison, LoggedBackup, REGISTERS_PERIOD_US, ReplayPlan, TimelineSpan,
+};
 pub use name::{ArchiveName, ArchiveObjectKind};
 pub use replay::{LogReplay, ReplayedState, UNCERTAINTY_MAX_US, UNCERTAINTY_WARNING_US, backup_of};
 pub use segment::{CLOCK_TOLERANCE_US, LogSegment};

@@ -1,6 +1,7 @@
 //! Works from the object names in one cluster's log archive to compute the restore windows and the objects that a
 //! restore must read.
 
+mod backups;
 mod damage;
 mod expiry;
 mod summary;
@@ -12,6 +13,7 @@ use crate::error::ArchiveError;
 use crate::name::{ArchiveName, ArchiveObjectKind};
 use crate::target::{ArchiveWindow, RestoreTarget};
 
+pub use backups::{BackupComparison, LoggedBackup};
 pub use expiry::ArchiveExpiry;
 pub use summary::REGISTERS_PERIOD_US;
 pub use timelines::TimelineSpan;

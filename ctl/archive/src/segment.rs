@@ -44,6 +44,10 @@ pub struct LogSegment {
     /// Whether the archiver was stopped after this segment.
     #[prost(bool, tag = "7")]
     pub is_last: bool,
+    /// Whether the archiver found the cluster in a later term than the start of this segment when it resumed the
+    /// timeline. That is usual after a restart, but a copy of the cluster's volumes looks the same.
+    #[prost(bool, tag = "8")]
+    pub may_be_of_copy: bool,
 }
 
 impl LogSegment {
@@ -138,12 +142,20 @@ impl LogSegment {
         let mut marks: Vec<_> = self.all_marks().chain(other.all_marks()).collect();
         marks.sort_by_key(|mark| mark.index);
         let follows = |a: &&LogMark, b: &&LogMark| {
-            a.revision <= b.revision && (a.index < b.index || (a.term, a.state_hash) == (b.term, b.state_hash))
+            a.revision <= b.revision
+                && a.term <= b.term
+                && (a.index < b.index || (a.term, a.state_hash) == (b.term, b.state_hash))
         };
         let after = self.start.index.max(other.start.index);
         let [own, theirs] =
             [self, other].map(|segment| segment.entries.iter().filter(move |entry| entry.index > after));
         !marks.is_sorted_by(follows) || own.zip(theirs).any(|(a, b)| a != b)
+    }
+
+    /// Whether the state `mark` cannot be in the same log as this segment.
+    pub fn excludes(&self, mark: LogMark) -> bool {
+        self.contradicts(&LogSegment::after(mark))
+            || self.entries.iter().any(|entry| entry.index == mark.index && entry.term != mark.term)
     }
 
     /// Checks a segment that was stored under `name`.

@@ -10,7 +10,9 @@ use quorate_archive::{ArchiveEvidence, ArchiveListing, ArchiveName, ArchiveObjec
 use quorate_process::locked;
 use quorate_repository::FailureReason::{LogDiverged, StorageUnreachable};
 use quorate_repository::clock::Instant;
-use quorate_repository::{BackupScanner, BackupState, HistoryId, LogScan, LogScanner, Result, StoredObject};
+use quorate_repository::{
+    BackupScanner, BackupState, HistoryId, LogScan, LogScanner, RepositoryError, Result, StoredObject,
+};
 
 use crate::shipping::TimelineWriter;
 use crate::status::BackupScan;
@@ -34,6 +36,10 @@ pub(crate) struct ScanMemory {
     sampled: Option<(Instant, Vec<[u64; 2]>)>,
     /// The last object that the sample could not read.
     unreadable: Option<ArchiveName>,
+    /// Why concurrent timelines could not be compared. Retention must wait for the comparison, but new bases must not.
+    pub comparison_failure: Option<RepositoryError>,
+    /// The names of the backups when they were last compared with the archive.
+    compared_backups: Vec<String>,
     scans: u32,
     /// The histories of the repository, and the number of times in a row that they were listed.
     histories: (Vec<HistoryId>, u32),
@@ -59,10 +65,25 @@ impl TimelineWriter<'_> {
         }
         memory.incomplete_scans = 0;
         self.check_other_segments(&known.listing, &listing).await;
-        let mut archive =
-            ArchiveEvidence { listing, unreadable: known.unreadable.clone(), conflicts: known.conflicts.clone() };
+        let (unreadable, conflicts) = (known.unreadable.clone(), known.conflicts.clone());
+        let mut archive = ArchiveEvidence { listing, unreadable, conflicts, foreign_backups: Vec::new() };
+        self.compare_backups(memory, known, &mut archive).await;
         self.sample_if_due(memory, &mut archive).await?;
         Ok(archive)
+    }
+
+    /// Compares the backups with the archive if they have changed, which reads all their manifests. Otherwise, and if
+    /// that fails, the `known` result stays.
+    async fn compare_backups(&self, memory: &mut ScanMemory, known: &ArchiveEvidence, archive: &mut ArchiveEvidence) {
+        archive.foreign_backups.clone_from(&known.foreign_backups);
+        let scanned = self.archiver.state().backups.as_ref().and_then(|(_, scan)| scan.backups.clone());
+        let names = scanned.map(|states| Vec::from_iter(states.into_keys()));
+        if let Some(names) = names.filter(|names| *names != memory.compared_backups)
+            && let Ok(backups) = self.folder.backups().await
+            && let Ok(foreign) = self.folder.foreign_backups(&archive.listing, &backups).await
+        {
+            (archive.foreign_backups, memory.compared_backups) = (foreign, names);
+        }
     }
 
     /// Asks the storage directly for the last known object that `listing` lacks, and returns it if it exists.
@@ -113,12 +134,11 @@ impl TimelineWriter<'_> {
             memory.sampled.as_ref().is_some_and(|(at, known)| at.elapsed() < interval && *known == concurrent);
         memory.unreadable = memory.unreadable.filter(|name| archive.listing.names.contains(name));
         // A conflict can be the result of failed reads, so every scan checks it again.
-        if !is_current || !archive.conflicts.is_empty() {
-            archive.conflicts = match self.folder.conflicts(&archive.listing).await {
-                // Retention must wait for the comparison, but new bases must not.
-                Err(error) if error.is_unreadable_object() => concurrent.clone(),
-                compared => compared?,
-            };
+        if !is_current || !archive.conflicts.is_empty() || memory.comparison_failure.is_some() {
+            match self.folder.conflicts(&archive.listing).await {
+                Err(error) if error.is_unreadable_object() => memory.comparison_failure = Some(error),
+                compared => (archive.conflicts, memory.comparison_failure) = (compared?, None),
+            }
         }
         if is_current && !self.has_become_readable(memory).await {
             return Ok(());

@@ -85,7 +85,10 @@ impl TimelineWriter<'_> {
             let ensured = async { self.store_what_is_due(is_base_due?, copied).await }.await;
             let succeeded = archiver.report(ArchiverActivity::Base, ensured).is_some();
             // Delete expired objects even if an upload has failed, because the repository may be full.
-            if let Ok(archive) = scanned {
+            if let Some(error) = memory.comparison_failure.clone() {
+                let error = error.about("nothing expires, because two timelines cannot be compared");
+                archiver.report::<()>(ArchiverActivity::Retention, Err(error));
+            } else if let Ok(archive) = scanned {
                 self.prune_if_due(archive, &mut read_back).await;
             }
             self.check_histories(&mut memory).await;
@@ -220,7 +223,7 @@ impl TimelineWriter<'_> {
     fn adopt(&self, mut archive: ArchiveEvidence, known: &BTreeSet<ArchiveName>) -> bool {
         let (options, mut state) = (self.archiver.options, self.archiver.state());
         archive.listing.names.extend(state.archive.listing.names.difference(known));
-        if let Some(conflict) = archive.assess().conflict.filter(|_| state.archive.conflicts.is_empty()) {
+        if let Some(conflict) = archive.assess().conflict.filter(|_| state.archive.assess().conflict.is_none()) {
             (self.archiver.log)(&format!("warning: {conflict}; this archiver writes timeline {}", self.timeline));
         }
         let before = std::mem::replace(&mut state.archive, archive).listing;

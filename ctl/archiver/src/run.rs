@@ -129,6 +129,6 @@ impl Archiver {
         (state.history, state.archive, state.is_scanned, state.wants_base) =
             (Some(history), archive, false, has_older_key);
         state.timeline = timeline;
-        Ok(TimelineWriter::new(self, folder, timeline, start))
+        Ok(TimelineWriter::new(self, folder, timeline, start, now.term))
     }
 }

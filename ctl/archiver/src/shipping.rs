@@ -38,6 +38,8 @@ pub(crate) struct TimelineWriter<'a> {
     pub archiver: &'a Archiver,
     pub folder: ArchiveFolder,
     pub timeline: u64,
+    /// The cluster's term when this writer began.
+    term: u64,
     pub shipped: watch::Sender<ShippedLog>,
     /// The sizes of the objects that were stored since the last scan.
     pub uploads: Mutex<BTreeMap<ArchiveName, u64>>,
@@ -94,7 +96,13 @@ fn memory_of(entries: &[CommittedEntry]) -> usize {
 }
 
 impl TimelineWriter<'_> {
-    pub fn new(archiver: &Archiver, folder: ArchiveFolder, timeline: u64, start: LogMark) -> TimelineWriter<'_> {
+    pub fn new(
+        archiver: &Archiver,
+        folder: ArchiveFolder,
+        timeline: u64,
+        start: LogMark,
+        term: u64,
+    ) -> TimelineWriter<'_> {
         let buffer = Mutex::new(UnshippedLog {
             segment: LogSegment::after(start),
             steps: StepDetector::start(),
@@ -109,6 +117,7 @@ impl TimelineWriter<'_> {
             archiver,
             folder,
             timeline,
+            term,
             shipped,
             uploads: Mutex::default(),
             awaited: Mutex::default(),
@@ -265,6 +274,7 @@ impl TimelineWriter<'_> {
         }
         let is_final = buffer.is_final && !has_backlog;
         segment.is_last = is_final && self.stopped.get().is_some();
+        segment.may_be_of_copy = segment.start.term < self.term && !segment.entries.is_empty();
         (segment, read_at, is_final)
     }
 

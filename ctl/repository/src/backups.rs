@@ -14,7 +14,7 @@ use crate::error::FailureReason::{Corrupt, StorageUnreachable};
 use crate::error::Result;
 use crate::history::HistoryId;
 use crate::inventory::{BackupFolder, BackupHealth, DAMAGE_PREFIX, Inventory, StoredBackup, folders};
-use crate::manifest::{BackupManifest, BackupName, FORMAT, MANIFEST};
+use crate::manifest::{BackupManifest, BackupName, BackupPosition, FORMAT, MANIFEST};
 use crate::parts::{PartWriter, StoredParts};
 use crate::store::{RefusedDeletions, Repository};
 use crate::system::blocking;
@@ -24,6 +24,8 @@ const READ_BYTES: u64 = 1 << 20;
 impl BackupManifest {
     /// Describes a local file for [`Repository::upload`].
     pub fn new(name: &BackupName, contents: &Contents, created_at: Timestamp) -> BackupManifest {
+        // A backup that was taken without a quorum has a warning, and may contain entries that were never committed.
+        let committed = contents.origin.as_ref().filter(|origin| origin.log_index > 0 && origin.warnings.is_empty());
         BackupManifest {
             format: FORMAT,
             name: name.as_str().to_owned(),
@@ -34,6 +36,11 @@ impl BackupManifest {
             registers: contents.registers,
             empty: contents.is_empty,
             key_hash: contents.key_hash.to_string(),
+            position: committed.map(|origin| BackupPosition {
+                index: origin.log_index,
+                term: origin.log_term,
+                state_hash: origin.state_hash,
+            }),
             warnings: contents.warnings.clone(),
             ..BackupManifest::default()
         }

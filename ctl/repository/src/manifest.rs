@@ -15,6 +15,8 @@
 //! - `keyHash`: a hash of all current keys with their values, leases, revisions and versions.
 //! - `encrypted`: whether the objects are encrypted.
 //! - `cut`: the neighbouring prefixes that belong to the same consistent cut, if any.
+//! - `position`: the `index`, `term` and `stateHash` of the backup in the cluster's log. It is absent before release
+//!   0.7, and if the backup is not known to be a committed state.
 //! - `data`: the `folder`, `count` and total `bytes` of the parts.
 //! - `warnings`: what is missing from the backup or needs attention after a restore.
 
@@ -94,8 +96,19 @@ pub struct BackupManifest {
     /// with the same name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cut: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<BackupPosition>,
     pub data: StoredParts,
     pub warnings: Vec<String>,
+}
+
+/// The place of a backup in its cluster's log, by which it can be compared with the log archive.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupPosition {
+    pub index: u64,
+    pub term: u64,
+    pub state_hash: u64,
 }
 
 impl BackupManifest {

@@ -316,12 +316,14 @@ impl Repository {
         let histories = self.histories().await?;
         let mut points = RestorePoints { inventory: self.inventory_of(&histories).await?, ..RestorePoints::default() };
         for history in histories {
+            let folder = self.archive(history);
             if is_surveyed(history) {
-                let (archive, unreadable) = self.archive(history).survey().await?;
+                let (mut archive, unreadable) = folder.survey().await?;
+                archive.foreign_backups = folder.foreign_backups(&archive.listing, &points.inventory).await?;
                 points.unreadable.extend(Some(history).zip(unreadable.warning(history)));
                 points.add_archive(history, archive);
             } else {
-                points.add_archive(history, self.archive(history).evidence().await?);
+                points.add_archive(history, folder.evidence_beside(&points.inventory).await?);
             }
         }
         Ok(points)
@@ -336,6 +338,7 @@ impl Repository {
         let Some(timeline) = selector.timeline else { return Ok(all) };
         for (history, mut archive) in all.archives {
             archive.listing.names.retain(|name| name.timeline == timeline);
+            archive.foreign_backups.clear();
             chosen.add_archive(history, archive);
         }
         if chosen.windows.is_empty() {

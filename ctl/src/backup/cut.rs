@@ -175,7 +175,12 @@ impl CutBackupArgs {
         let started = Timestamp::now();
         let name = self.name.clone().unwrap_or_else(|| BackupName::generate(started));
         let cut = Vec::from_iter(BTreeSet::from_iter(clusters.iter().map(|cluster| cluster.name.clone())));
-        let manifest = |contents| BackupManifest { cut: cut.clone(), ..BackupManifest::new(&name, &contents, started) };
+        // A cut settles open transactions, so its state is not one of the cluster's log.
+        let manifest = |contents| BackupManifest {
+            cut: cut.clone(),
+            position: None,
+            ..BackupManifest::new(&name, &contents, started)
+        };
         let manifests: Vec<_> = read_clusters(clusters).await?.into_iter().map(manifest).collect();
 
         let existing = inventories

@@ -47,6 +47,14 @@ pub struct BackupOrigin {
     /// the backup.
     #[prost(string, repeated, tag = "10")]
     pub members: Vec<String>,
+    /// The index and term of the last applied log entry, and the hash of the state after it. They are 0 before release
+    /// 0.7.
+    #[prost(uint64, tag = "11")]
+    pub log_index: u64,
+    #[prost(uint64, tag = "12")]
+    pub log_term: u64,
+    #[prost(fixed64, tag = "13")]
+    pub state_hash: u64,
 }
 
 /// The Quorate-specific contents of a backup. Empty for etcd snapshots and for backups from release 0.1.
@@ -77,6 +85,9 @@ impl BackupExtension {
             warnings,
             time_us: 0,
             members: Vec::new(),
+            log_index: view.applied_index(),
+            log_term: view.applied_term(),
+            state_hash: view.state_hash(),
         });
         BackupExtension { origin, registers, settings: image.settings, transactions: image.transactions.into() }
     }

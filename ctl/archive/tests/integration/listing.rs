@@ -157,7 +157,7 @@ fn a_concurrent_timeline_is_a_fallback_unless_it_conflicts() {
     let second = [base(4), segment(4, 9)].map(|name| ArchiveName { timeline: 2, ..name });
     let listing = listing(&[&[base(1), segment(1, 3), base(3), segment(3, 8)][..], &second].concat());
     assert_eq!([Latest, Revision(6)].map(|target| bases(&listing, target)), [Ok(vec![4]), Ok(vec![4, 3, 1])]);
-    let archive = ArchiveEvidence { listing, conflicts: vec![[1, 2]], unreadable: Vec::new() };
+    let archive = ArchiveEvidence { listing, conflicts: vec![[1, 2]], ..ArchiveEvidence::default() };
     assert!(matches!(archive.assess().plans(Revision(2)), Err(ArchiveError::TwoWriters(_))));
     assert_eq!([100, 1].map(|hours| archive.assess().expiry(hours * HOUR, u64::MAX, 0).is_ok()), [true, false]);
 }

@@ -1,6 +1,6 @@
 //! Single faults at chosen requests, for the requirements that the oracle of the seeds does not check.
 
-use quorate_repository::FailureReason::{AmbiguousHistory, Corrupt, LogDiverged};
+use quorate_repository::FailureReason::{AccessDenied, AmbiguousHistory, Corrupt, LogDiverged};
 use quorate_repository::{Repository, RestoreSelector};
 
 use crate::objects::{Kind, Object};
@@ -303,5 +303,86 @@ fn two_archivers_of_one_cluster_do_not_conflict_when_their_overlap_becomes_unusa
             w.objects.values_mut().filter(|o| o.is_log() && o.stored < ended).for_each(|o| o.damaged = Some(ended))
         });
         assert_eq!(users::restore(&RestoreSelector::default(), None).await.unwrap().revision, 3);
+    });
+}
+
+/// Stops the original's archiver, and lets the archiver of a clone continue its timeline.
+async fn let_clone_take_over(scenario: &mut Scenario) {
+    scenario.stop_cluster(0);
+    clone_volumes().await;
+    scenario.archivers.push(RunningArchiver::start(1));
+    sleep(5 * MINUTE).await;
+    assert_eq!(listed_revisions().await, [(1, 7)]);
+}
+
+#[test]
+fn a_backup_of_the_original_shows_that_a_clone_has_taken_over_its_timeline() {
+    run_case(async || {
+        let mut scenario = archived().await;
+        let_clone_take_over(&mut scenario).await;
+        // Both copies now have the same revision at the same index.
+        for _ in 0..2 {
+            write(0).await;
+        }
+        users::create(0).await;
+        sleep(3 * MINUTE).await;
+        let error = users::restore(&RestoreSelector::default(), None).await.unwrap_err();
+        assert!(error.reason == AmbiguousHistory && error.message.contains("does not continue timeline"), "{error}");
+        assert_eq!(scenario.archivers[0].archiver.status().warnings.len(), 1);
+        let (_, name) = commands::list(&connect()).await.unwrap().backups.remove(0);
+        let named = RestoreSelector { backup: Some(name), ..RestoreSelector::default() };
+        assert_eq!(users::restore(&named, None).await.unwrap().keys, world(|w| w.clusters[0].last().keys.clone()));
+    });
+}
+
+#[test]
+fn a_replica_stops_where_a_clone_has_taken_over_its_timeline() {
+    for shows_original in ["a timeline", "a backup"] {
+        run_case(async || {
+            let mut scenario = archived().await;
+            let replica = users::Replica::seed().await.unwrap().follow().await.unwrap();
+            let_clone_take_over(&mut scenario).await;
+            match shows_original {
+                "a timeline" => scenario.archivers.push(RunningArchiver::start(0)),
+                _ => users::create(0).await,
+            }
+            sleep(3 * MINUTE).await;
+            assert_eq!(replica.follow().await.unwrap().position.revision, 4, "{shows_original}");
+        });
+    }
+}
+
+#[test]
+fn a_replica_follows_an_archiver_that_resumes_after_an_election() {
+    run_case(async || {
+        archived().await.stop_cluster(0);
+        let replica = users::Replica::seed().await.unwrap().follow().await.unwrap();
+        world(|w| w.clusters[0].term += 1);
+        write(0).await;
+        users::create(0).await;
+        let _resumed = RunningArchiver::start(0);
+        sleep(5 * MINUTE).await;
+        users::create(0).await;
+        assert_eq!(replica.follow().await.unwrap().position.revision, 5);
+        assert_eq!(users::restore(&RestoreSelector::default(), None).await.unwrap().revision, 5);
+    });
+}
+
+#[test]
+fn a_denied_comparison_of_two_archivers_is_reported_as_a_denial() {
+    run_case(async || {
+        inject(|method, path| (method == "GET" && path.contains(".after-")).then_some(Fault::Denial));
+        let scenario = begin();
+        sleep(1_000).await;
+        let _twin = RunningArchiver::start(0);
+        for _ in 0..3 {
+            write(0).await;
+            sleep(MINUTE).await;
+        }
+        inject(|method, path| (method == "GET" && path.contains("/log/")).then_some(Fault::Denial));
+        skip(2 * DAY).await;
+        settle().await;
+        let status = scenario.archivers[0].archiver.status();
+        assert_eq!((status.error.map(|error| error.reason), status.warnings), (Some(AccessDenied), Vec::new()));
     });
 }

@@ -36,7 +36,7 @@ impl From<ArchiveError> for RepositoryError {
             ArchiveError::OutsideWindow(_) => FailureReason::TargetOutsideWindow,
             ArchiveError::Gap { .. } => FailureReason::LogGap,
             ArchiveError::Damaged(_) => FailureReason::Corrupt,
-            ArchiveError::TwoWriters(_) => FailureReason::AmbiguousHistory,
+            ArchiveError::TwoWriters(_) | ArchiveError::ForeignBackup { .. } => FailureReason::AmbiguousHistory,
             ArchiveError::Newer(_) => FailureReason::UnsupportedFormat,
             ArchiveError::NoCut(_) => FailureReason::Failed,
         };

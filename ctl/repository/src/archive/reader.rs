@@ -12,7 +12,7 @@ use quorate_proto::quorate::v1::LogMark;
 
 use super::folder::ArchiveFolder;
 use crate::clock::{self, Instant};
-use crate::error::FailureReason::{Corrupt, LogDiverged, LogGap};
+use crate::error::FailureReason::{AmbiguousHistory, Corrupt, LogDiverged, LogGap};
 use crate::error::{RepositoryError, Result};
 use crate::history::HistoryId;
 use crate::store::Repository;
@@ -37,8 +37,8 @@ pub struct ArchiveReader {
     silent_at: Instant,
     search_at: Instant,
     search_pause: Duration,
-    /// Why the last complete listing led to no readable object.
-    unreadable: Option<RepositoryError>,
+    /// Why the last complete listing led to no object that can be read and trusted.
+    obstacle: Option<RepositoryError>,
     /// The highest timeline of the last complete listing.
     searched_timeline: u64,
     revision: i64,
@@ -84,7 +84,7 @@ impl Repository {
             silent_at: Instant::now(),
             search_at: Instant::now(),
             search_pause: SEARCH_PAUSE_MIN,
-            unreadable: None,
+            obstacle: None,
             searched_timeline: 0,
             revision: 0,
         }
@@ -104,7 +104,8 @@ impl ArchiveReader {
 
     /// Returns a segment that continues the log after the index, term and data hash of `at`. The segment can be empty,
     /// which shows that the log still ended there at a later time. Returns `None` if the archive has nothing new. Fails
-    /// with `LogGap` if it continues only at a later index, and with `LogDiverged` if it continues with other data.
+    /// with `LogGap` if it continues only at a later index, with `LogDiverged` if it continues with other data, and
+    /// with `AmbiguousHistory` if a copy of the source may have stored the continuation.
     pub async fn segment_after(&mut self, at: LogMark) -> Result<Option<LogSegment>> {
         if let Some(last) = self.last {
             if std::mem::take(&mut self.is_at_end) && last.index == at.index {
@@ -127,6 +128,8 @@ impl ArchiveReader {
                 self.upcoming.remove(&name);
                 match self.folder.segment(name).await {
                     Ok(segment) if differs(&segment, &at) => {}
+                    // Only the other timelines and the backups can show whether the source has stored this segment.
+                    Ok(segment) if segment.may_be_of_copy => break,
                     Ok(segment) => {
                         self.is_at_end = self.upcoming.is_empty() && name.revision >= self.revision;
                         self.adopt(name, silence_after(&segment));
@@ -142,14 +145,16 @@ impl ArchiveReader {
             }
         }
         self.upcoming.clear();
-        if let Some(error) = self.unreadable.clone().filter(|_| Instant::now() < self.search_at) {
+        if let Some(error) = self.obstacle.clone().filter(|_| Instant::now() < self.search_at) {
             return Err(error);
         }
         let archive = self.folder.evidence().await?;
         let found = self.search(&archive, at).await;
-        self.unreadable =
-            found.as_ref().err().filter(|error| error.is_unreadable_object() && error.reason != Corrupt).cloned();
-        if matches!(found, Ok(None)) || self.unreadable.is_some() {
+        let lasts = |error: &&RepositoryError| {
+            error.reason == AmbiguousHistory || (error.is_unreadable_object() && error.reason != Corrupt)
+        };
+        self.obstacle = found.as_ref().err().filter(lasts).cloned();
+        if matches!(found, Ok(None)) || self.obstacle.is_some() {
             self.searched_timeline = archive.listing.links().next_back().map_or(0, |name| name.timeline);
             self.search_at = Instant::now() + self.search_pause;
             self.search_pause = SEARCH_PAUSE_MAX.min(2 * self.search_pause);
@@ -158,7 +163,7 @@ impl ArchiveReader {
     }
 
     fn adopt(&mut self, name: ArchiveName, silence: Duration) {
-        (self.last, self.silent_at, self.unreadable) = (Some(name), Instant::now() + silence, None);
+        (self.last, self.silent_at, self.obstacle) = (Some(name), Instant::now() + silence, None);
         (self.search_at, self.search_pause) = (self.silent_at, SEARCH_PAUSE_MIN);
     }
 
@@ -202,6 +207,9 @@ impl ArchiveReader {
             .last
             .is_none_or(|last| last.timeline != best.name.timeline || best.name > last || best.name.index > at.index)
         {
+            if let Some(doubt) = archive.doubt_about(best.name, &best.segment, self.last.map(|last| last.timeline)) {
+                return Err(doubt.into());
+            }
             self.adopt(best.name, silence_after(&best.segment).saturating_sub(age(best.span.last)));
             return Ok(Some(best.segment));
         }

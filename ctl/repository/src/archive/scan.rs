@@ -248,7 +248,10 @@ impl ArchiveFolder {
         let mut listing = LogScanner::default().scan(self, None, &BTreeMap::new()).await?.listing;
         let (conflicts, found) = (self.conflicts(&listing).await?, self.unreadable_ranges(&listing).await?);
         listing.names.extend(&found.damage);
-        Ok((ArchiveEvidence { listing, unreadable: found.records.clone(), conflicts }, found))
+        Ok((
+            ArchiveEvidence { listing, unreadable: found.records.clone(), conflicts, foreign_backups: Vec::new() },
+            found,
+        ))
     }
 }
 

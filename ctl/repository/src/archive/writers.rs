@@ -1,22 +1,72 @@
-//! Finds out whether timelines that were written at the same time belong to one cluster or to two copies of it.
+//! Finds out whether timelines and backups that were written at the same time belong to one cluster or to two copies of
+//! it.
 
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use quorate_archive::{ArchiveEvidence, ArchiveListing, ArchiveName, LogSegment, TimelineSpan};
+use quorate_archive::{
+    ArchiveEvidence, ArchiveListing, ArchiveName, BackupComparison, LogSegment, LoggedBackup, TimelineSpan,
+};
+use quorate_proto::quorate::v1::LogMark;
 
 use super::folder::ArchiveFolder;
 use crate::error::FailureReason::{AccessDenied, Corrupt};
 use crate::error::Result;
+use crate::inventory::{Inventory, StoredBackup};
 
 /// Bounds the requests if many objects are unreadable.
 const ATTEMPTS_MAX: usize = 8;
+/// The number of objects that are read to compare the newest backups. Older backups are compared only with the names.
+const COMPARED_OBJECTS_MAX: usize = 3;
+
+fn logged(StoredBackup { manifest, .. }: &StoredBackup) -> Option<LoggedBackup> {
+    let (at, revision) = (manifest.position?, manifest.revision);
+    Some(LoggedBackup {
+        name: manifest.name.clone(),
+        began_us: manifest.created_at.as_microsecond().try_into().ok()?,
+        mark: LogMark { index: at.index, term: at.term, revision, state_hash: at.state_hash, ..LogMark::default() },
+    })
+}
 
 impl ArchiveFolder {
     /// Returns what a restore must know about the archive before it reads the objects that it needs.
     pub async fn evidence(&self) -> Result<ArchiveEvidence> {
+        self.evidence_beside(&self.backups().await?).await
+    }
+
+    pub(crate) async fn evidence_beside(&self, backups: &Inventory) -> Result<ArchiveEvidence> {
         let listing = self.summary().await?;
-        Ok(ArchiveEvidence { conflicts: self.conflicts(&listing).await?, listing, unreadable: Vec::new() })
+        let conflicts = self.conflicts(&listing).await?;
+        let foreign_backups = self.foreign_backups(&listing, backups).await?;
+        Ok(ArchiveEvidence { listing, unreadable: Vec::new(), conflicts, foreign_backups })
+    }
+
+    /// Returns the backups of the same history.
+    pub async fn backups(&self) -> Result<Inventory> {
+        self.repository.inventory_of(&[self.history]).await
+    }
+
+    /// Returns the value of [`ArchiveEvidence::foreign_backups`], newest backup first.
+    pub async fn foreign_backups(&self, listing: &ArchiveListing, all: &Inventory) -> Result<Vec<(u64, LoggedBackup)>> {
+        let (mut foreign, mut reads) = (Vec::new(), 0);
+        for backup in Vec::from_iter(all.of_history(self.history).rev().filter_map(logged)) {
+            for comparison in listing.compare_backup(&backup) {
+                match comparison {
+                    BackupComparison::Foreign(timeline) => foreign.push((timeline, backup.clone())),
+                    BackupComparison::DependsOn(name) if reads < COMPARED_OBJECTS_MAX => {
+                        reads += 1;
+                        match self.link(name).await {
+                            Ok(link) if link.excludes(backup.mark) => foreign.push((name.timeline, backup.clone())),
+                            Err(error) if !error.is_unreadable_object() => return Err(error),
+                            // An unreadable archive must not prevent the restore of a backup.
+                            Ok(_) | Err(_) => {}
+                        }
+                    }
+                    BackupComparison::DependsOn(_) => {}
+                }
+            }
+        }
+        Ok(foreign)
     }
 
     /// Returns the value of [`ArchiveEvidence::conflicts`].
