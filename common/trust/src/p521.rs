@@ -1,4 +1,4 @@
-//! ECDSA on the curve P-521, as an extension of ring's provider.
+//! ECDSA on the curve P-521, and with SHA-512 on the other curves, as an extension of ring's provider.
 
 use std::sync::{Arc, LazyLock};
 
@@ -37,8 +37,10 @@ static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
         };
         (*scheme, &*[*known, added].concat().leak())
     };
-    let mapping: Vec<_> = of_ring.mapping.iter().map(with_any_curve).chain([(SCHEME, &own[..1])]).collect();
-    WebPkiSupportedAlgorithms { all: [of_ring.all, own].concat().leak(), mapping: mapping.leak() }
+    let smaller: Verifications = &[&SmallerCurve::P256, &SmallerCurve::P384];
+    let with_sha512: Verifications = [&own[..1], smaller].concat().leak();
+    let mapping: Vec<_> = of_ring.mapping.iter().map(with_any_curve).chain([(SCHEME, with_sha512)]).collect();
+    WebPkiSupportedAlgorithms { all: [of_ring.all, own, smaller].concat().leak(), mapping: mapping.leak() }
 });
 
 pub(crate) fn provider() -> CryptoProvider {
@@ -68,6 +70,37 @@ impl SignatureVerificationAlgorithm for Verification {
 
     fn signature_alg_id(&self) -> AlgorithmIdentifier {
         self.id
+    }
+}
+
+/// Verifies signatures with SHA-512 on a curve that ring supports only with shorter hashes.
+#[derive(Debug)]
+enum SmallerCurve {
+    P256,
+    P384,
+}
+
+impl SignatureVerificationAlgorithm for SmallerCurve {
+    fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        let hash = digest::digest(&SHA512, message);
+        let verify = || match self {
+            SmallerCurve::P256 => p256::ecdsa::VerifyingKey::from_sec1_bytes(public_key)?
+                .verify_prehash(hash.as_ref(), &p256::ecdsa::Signature::from_der(signature)?),
+            SmallerCurve::P384 => p384::ecdsa::VerifyingKey::from_sec1_bytes(public_key)?
+                .verify_prehash(hash.as_ref(), &p384::ecdsa::Signature::from_der(signature)?),
+        };
+        verify().map_err(|_| InvalidSignature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        match self {
+            SmallerCurve::P256 => alg_id::ECDSA_P256,
+            SmallerCurve::P384 => alg_id::ECDSA_P384,
+        }
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        alg_id::ECDSA_SHA512
     }
 }
 

@@ -1,7 +1,7 @@
 //! TLS between real processes: access by role, certificate rotation under load, and rolling changes of the TLS mode.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -394,12 +394,32 @@ async fn an_additional_ca_admits_clients_without_a_role_to_the_client_port_only(
 #[tokio::test]
 #[ignore = "needs openssl and etcdctl: `cargo xtask test tools`"]
 async fn members_and_clients_can_use_p521_keys() {
+    serves_with_key_and_sha512("P-521");
+}
+
+#[tokio::test]
+#[ignore = "needs openssl and etcdctl: `cargo xtask test tools`"]
+async fn certificates_on_the_smaller_curves_can_be_signed_with_sha512() {
+    serves_with_key_and_sha512("P-256");
+    serves_with_key_and_sha512("P-384");
+}
+
+fn serves_with_key_and_sha512(curve: &str) {
     let mut cluster = Cluster::new(1, &CaIssuer::new("unused"));
-    let [cert, key] = ["p521.crt", "p521.key"].map(|name| cluster.file(0, name));
-    let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-521 -sha512 -nodes -subj /CN=a -addext subjectAltName=IP:127.0.0.1";
-    let made =
-        Command::new("openssl").args(request.split(' ')).arg("-out").arg(&cert).arg("-keyout").arg(&key).output();
-    assert!(made.expect("openssl runs").status.success());
+    let [cert, key, client_cert, client_key] =
+        ["ca.crt", "ca.key", "user.crt", "user.key"].map(|name| cluster.file(0, &format!("{curve}-{name}")));
+    let request = format!(
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:{curve} -sha512 -nodes -addext subjectAltName=IP:127.0.0.1"
+    );
+    let make = |cert: &Path, key: &Path, more: &str| {
+        let mut openssl = Command::new("openssl");
+        let made =
+            openssl.args(request.split(' ').chain(more.split(' '))).arg("-out").arg(cert).arg("-keyout").arg(key);
+        assert!(made.output().expect("openssl runs").status.success());
+    };
+    make(&cert, &key, "-subj /CN=a");
+    let issuer = format!("-CA {} -CAkey {}", cert.display(), key.display());
+    make(&client_cert, &client_key, &format!("-subj /CN=b -addext basicConstraints=critical,CA:FALSE {issuer}"));
     let flags = [("cert-file", &cert), ("key-file", &key), ("trusted-ca-file", &cert)];
     let initial = initial_cluster(&cluster.0.members);
     let member = &mut cluster.0.members[0];
@@ -407,7 +427,14 @@ async fn members_and_clients_can_use_p521_keys() {
     member.set_flags(&initial, flags.map(|(flag, path)| format!("--{flag}={}", path.display())));
     member.start();
     member.wait_ready();
-    assert!(etcdctl(member.ports.client, "https", &[("cacert", &cert), ("cert", &cert), ("key", &key)], "30s"));
+    for (own_cert, own_key) in [(&cert, &key), (&client_cert, &client_key)] {
+        assert!(etcdctl(
+            member.ports.client,
+            "https",
+            &[("cacert", &cert), ("cert", own_cert), ("key", own_key)],
+            "30s"
+        ));
+    }
 }
 
 #[tokio::test]
