@@ -1,4 +1,7 @@
-//! Hashes and checks passwords on a few low-priority threads, so that logins do not delay other requests.
+//! Hashes and checks passwords on a few threads of their own.
+//!
+//! A client waits for its login with a deadline, and a low priority yields to every process on the machine. Passwords
+//! are therefore checked at the usual priority until there is a backlog, which must not delay other requests.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -20,9 +23,12 @@ use super::queue::{JobLane, PasswordQueue};
 use crate::system::threads;
 
 const THREADS_MAX: usize = 4;
-/// The nice value of the password threads. It gives them about a tenth of a contended core. With the lowest priority,
-/// logins would time out on a busy machine.
+/// The nice value during a backlog. It leaves a password thread about a tenth of a contended core. With the lowest
+/// priority, logins would time out on a busy machine.
 const NICENESS: i32 = 10;
+/// A thread has a backlog once it has been busy for this long without a pause of [`BACKLOG_ENDS_AFTER`].
+const BACKLOG_AFTER: Duration = Duration::from_secs(5);
+const BACKLOG_ENDS_AFTER: Duration = Duration::from_secs(1);
 /// bcrypt ignores all bytes of a password beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
 /// The highest bcrypt cost accepted for an imported hash, unless `--bcrypt-cost` is higher. A check at this cost takes
@@ -128,18 +134,44 @@ fn import(hashed: &str, cost_max: u32) -> Result<PasswordHash, Status> {
     })
 }
 
+/// How long a password thread has been busy.
+#[derive(Default)]
+struct PasswordLoad {
+    busy: Duration,
+    last_ended: Option<Instant>,
+}
+
+impl PasswordLoad {
+    fn is_backlog(&self, now: Instant) -> bool {
+        self.busy >= BACKLOG_AFTER && self.last_ended.is_some_and(|ended| now - ended < BACKLOG_ENDS_AFTER)
+    }
+
+    /// Records a job. The time without one is subtracted, so a load below half of the thread's time is no backlog.
+    fn note(&mut self, began: Instant, ended: Instant) {
+        let idle = self.last_ended.replace(ended).map_or(Duration::ZERO, |last| began - last);
+        let earlier = if idle < BACKLOG_ENDS_AFTER { self.busy.saturating_sub(idle) } else { Duration::ZERO };
+        self.busy = (earlier + (ended - began)).min(2 * BACKLOG_AFTER);
+    }
+}
+
 impl PasswordChecker {
     fn serve(mut self, queue: &Mutex<PasswordQueue<PasswordJob>>, woken: &Mutex<Receiver<()>>) {
-        // On Linux, `nice` affects only the calling thread.
-        if let Err(error) = rustix::process::nice(NICENESS) {
-            tracing::warn!("cannot lower the priority of password checks: {error}");
-        }
+        let mut load = PasswordLoad::default();
         loop {
             let Ok(()) = woken.lock().unwrap_or_else(PoisonError::into_inner).recv() else { return };
-            let next = queue.lock().unwrap_or_else(PoisonError::into_inner).pop(Instant::now());
-            if let Some(job) = next {
+            let Some(job) = queue.lock().unwrap_or_else(PoisonError::into_inner).pop(Instant::now()) else { continue };
+            let began = Instant::now();
+            if load.is_backlog(began) {
+                // A thread cannot raise its priority again, so the job gets a thread of its own. On Linux, `nice` affects
+                // only the calling thread. If no thread can be started, dropping the job fails its call.
+                std::thread::scope(|scope| {
+                    let lowered = || (rustix::process::nice(NICENESS), job(&mut self));
+                    drop(std::thread::Builder::new().name("passwords".to_owned()).spawn_scoped(scope, lowered));
+                });
+            } else {
                 job(&mut self);
             }
+            load.note(began, Instant::now());
         }
     }
 
@@ -171,6 +203,21 @@ mod tests {
 
     use super::*;
     use crate::auth::queue::QUEUE_MAX;
+
+    #[test]
+    fn only_a_lasting_load_is_a_backlog() {
+        let start = Instant::now();
+        let after_jobs = |count: u64, every_ms: u64, pause_ms: u64| {
+            let (mut load, at) = (PasswordLoad::default(), |ms| start + Duration::from_millis(ms));
+            (0..count).for_each(|job| load.note(at(job * every_ms), at(job * every_ms + 100)));
+            load.is_backlog(at(count * every_ms + pause_ms))
+        };
+        let cases = [(1, 100, 0), (40, 100, 0), (60, 100, 0), (60, 100, 1_000), (600, 300, 0)];
+        assert_eq!(
+            cases.map(|(count, every, pause)| after_jobs(count, every, pause)),
+            [false, false, true, false, false]
+        );
+    }
 
     #[tokio::test]
     async fn one_user_filling_the_login_queue_does_not_block_other_users() {
