@@ -148,3 +148,20 @@ async fn registers_and_transactions_are_available_through_the_gateway() {
     call("maintenance/alarm", json!({"action": "ACTIVATE", "alarm": "CORRUPT"})).await;
     assert_eq!(call("transactions/execute", shares).await["message"], "etcdserver: corrupt cluster");
 }
+
+#[tokio::test]
+async fn every_route_has_cors_headers_and_a_stream_asks_proxies_not_to_buffer_it() {
+    let cluster = Cluster::start(1, &["--cors=https://app.example"]);
+    cluster.members[0].put_surely("a", "x").await;
+    let send = async |request: http::request::Builder, json: &str| {
+        cluster.members[0].client_channel().oneshot(request.body(Body::new(json.to_owned())).unwrap()).await.unwrap()
+    };
+    for route in ["/health", "/readyz", "/version", "/metrics"] {
+        for (origin, is_allowed) in [("https://app.example", true), ("https://other.example", false)] {
+            let response = send(http::Request::get(route).header("origin", origin), "").await;
+            assert_eq!(response.headers().contains_key("access-control-allow-origin"), is_allowed, "{route}, {origin}");
+        }
+    }
+    let watch = send(http::Request::post("/v3/watch"), r#"{"create_request":{"key":"YQ=="}}"#).await;
+    assert_eq!(watch.headers()["x-accel-buffering"], "no");
+}

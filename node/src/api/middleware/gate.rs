@@ -224,7 +224,9 @@ impl Gated {
                 let refusal = Status::not_found(NO_API);
                 Box::pin(std::future::ready(Ok(gateway::refusal(&refusal))))
             }
-            None => plain::serve(self.routes.clone(), request),
+            None => {
+                plain::serve(self.routes.clone(), gateway::cors_for_reading(&self.gateway, request.headers()), request)
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! Applies the memory budgets to health probes, metrics scrapes and other plain HTTP requests.
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response, header};
 use http_body_util::{BodyExt, Full};
 use tokio::sync::Mutex;
 use tonic::Status;
@@ -22,10 +22,17 @@ const QUERY_FACTOR: usize = 32;
 /// Each port renders one metrics page at a time, so that a flood of scrapes delays other tasks by only one page.
 static RENDERING: [Mutex<()>; PortKind::ALL.len()] = [const { Mutex::const_new(()) }; _];
 
-pub(super) fn serve(routes: Routes, request: Request<Body>) -> ResponseFuture {
+pub(super) fn serve(routes: Routes, cors: HeaderMap, request: Request<Body>) -> ResponseFuture {
+    // A browser's question must succeed even if the answer to the request itself will be an error.
+    let is_preflight = !cors.is_empty() && request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
     // No route reads a body.
     let request = request.map(|_| Body::empty());
-    Box::pin(async move { Ok(respond(routes, request).await.unwrap_or_else(|refused| gateway::refusal(&refused))) })
+    Box::pin(async move {
+        let response = if is_preflight { Ok(Response::default()) } else { respond(routes, request).await };
+        let mut response = response.unwrap_or_else(|refused| gateway::refusal(&refused));
+        response.headers_mut().extend(cors);
+        Ok(response)
+    })
 }
 
 async fn respond(routes: Routes, request: Request<Body>) -> Result<Response<Body>, Status> {

@@ -55,6 +55,14 @@ pub(crate) struct GatewayOptions {
     pub allowed_origins: Vec<String>,
 }
 
+/// Returns the CORS headers for a route that only reads, such as `/health`. Without them, a browser hides the response
+/// from the page.
+pub(crate) fn cors_for_reading(options: &GatewayOptions, request: &HeaderMap) -> HeaderMap {
+    origin::check(&options.allowed_origins, request, false)
+        .map(|_| origin::response_headers(request, "GET"))
+        .unwrap_or_default()
+}
+
 /// Executes a call and answers it in JSON.
 pub(crate) async fn carry(gated: Gated, method: &'static Rpc, mut request: Request<Body>) -> Response<Body> {
     let is_websocket = websocket::is_requested(request.headers());
@@ -65,7 +73,7 @@ pub(crate) async fn carry(gated: Gated, method: &'static Rpc, mut request: Reque
             return refusal(&refused);
         }
     };
-    let cors = origin::response_headers(request.headers());
+    let cors = origin::response_headers(request.headers(), "POST");
     let response = match *request.method() {
         _ if is_websocket => {
             request.extensions_mut().insert(PlainHttp { protocol: "websocket" });
@@ -165,7 +173,10 @@ async fn streaming_response(
         let line = ["{\"result\":", &answer?, "}\n"].concat();
         Ok::<_, Status>(Frame::data(Bytes::from(line)))
     });
-    Ok(with_type(Response::new(memory.meter(Body::new(StreamBody::new(lines)), OverBudget::Send))))
+    let mut response = with_type(Response::new(memory.meter(Body::new(StreamBody::new(lines)), OverBudget::Send)));
+    // Otherwise nginx holds the lines of a stream back until its buffer is full.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    Ok(response)
 }
 
 async fn unary_response(

@@ -36,11 +36,11 @@ pub(super) fn check(allowed: &[String], headers: &HeaderMap, is_websocket: bool)
 }
 
 /// The CORS headers for a request that passed [`check`].
-pub(super) fn response_headers(request: &HeaderMap) -> HeaderMap {
+pub(super) fn response_headers(request: &HeaderMap, method: &'static str) -> HeaderMap {
     let Some(origin) = request.get(header::ORIGIN) else { return HeaderMap::new() };
     let mut headers = HeaderMap::from_iter([
         (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone()),
-        (header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST")),
+        (header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(method)),
         (header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*")),
     ]);
     if let Some(names) = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
