@@ -100,6 +100,9 @@ impl GetArgs {
             ..self.keys.keys().into()
         };
         let found = self.guarantees.apply(invocation.client().await?).range(request).await?;
+        if found.count == 0 {
+            self.keys.warn_of_pattern();
+        }
         let json = json!({"header": header_json(found.header), "kvs": kvs_json(&found.kvs), "count": found.count, "more": found.more});
         if self.count_only {
             return invocation.print([found.count.to_string()], json);
@@ -171,6 +174,9 @@ impl DelArgs {
     pub async fn run(self, invocation: &Invocation) -> Result<()> {
         let request = DeleteRangeRequest { prev_kv: self.prev_kv, ..self.keys.keys().into() };
         let delete = self.guarantees.apply(invocation.client().await?).delete_with(request).await?;
+        if delete.deleted == 0 {
+            self.keys.warn_of_pattern();
+        }
         let json = json!({"header": header_json(delete.header), "deleted": delete.deleted, "prev_kvs": kvs_json(&delete.prev_kvs)});
         print_write(invocation, &delete, &delete.deleted.to_string(), &delete.prev_kvs, json)
     }

@@ -42,6 +42,16 @@ impl KeyArgs {
             None => start.into(),
         }
     }
+
+    /// Warns if KEY looks like a pattern. A command that has found keys need not.
+    pub fn warn_of_pattern(&self) {
+        if self.start.as_encoded_bytes().contains(&b'*') {
+            quorate_process::note(
+                "warning: `*` is an ordinary character of a key, not a wildcard: to select all keys with a beginning, give that \
+                 beginning and --prefix",
+            );
+        }
+    }
 }
 
 #[derive(Args, Debug)]

@@ -177,6 +177,7 @@ impl RoleCommand {
                 call!(invocation, call_write, role_delete, pb::AuthRoleDeleteRequest { role: name });
             }
             RoleCommand::GrantPermission { name, access, keys } => {
+                keys.warn_of_pattern();
                 let Keys { key, range_end } = keys.keys();
                 let kind = match access {
                     GrantedAccess::Read => permission::Type::Read,

@@ -107,3 +107,14 @@ fn the_example_history_in_the_manual_passes_the_check() {
     ];
     check(&cluster, &steps);
 }
+
+#[test]
+fn a_star_that_selects_nothing_or_is_granted_gets_a_warning() {
+    let steps = [
+        ("quoratectl role add app && quoratectl role grant-permission app read '/conf/*'", 0, "not a wildcard"),
+        ("quoratectl get '/conf/*'", 0, "not a wildcard"),
+        ("quoratectl del '/conf/*'", 0, "not a wildcard"),
+        ("quoratectl put '*' v && quoratectl get '*' --print-value-only", 0, "OK\nv\n"),
+    ];
+    check(&Testbed::start(1, &[]), &steps);
+}
