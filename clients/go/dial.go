@@ -27,9 +27,6 @@ const (
 	dialStagger = 250 * time.Millisecond
 )
 
-// lookupHost is replaced in tests.
-var lookupHost = net.DefaultResolver.LookupHost
-
 // link is a connection to one member.
 type link struct {
 	*grpc.ClientConn
@@ -60,9 +57,7 @@ func (l *link) ping(ctx context.Context, timeout time.Duration) error {
 // dialEndpoint tries every address, because a headless Service resolves to all members, including frozen members.
 func dialEndpoint(ctx context.Context, s *settings, index int, passes linkCheck) (*link, error) {
 	host, port, _ := net.SplitHostPort(s.members[index].address) // parseEndpoint has joined them.
-	resolving, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	addresses, err := lookupHost(resolving, host)
+	addresses, err := resolve(ctx, host)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s.members[index].address, err)
 	}

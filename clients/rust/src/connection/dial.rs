@@ -11,12 +11,13 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
 
+use super::names;
 use super::probe::QuorumProbe;
 use crate::config::{LoadedConfig, socket_path, url};
 use crate::{ClientConfig, Error, Outcome, Reason, Result};
@@ -106,9 +107,8 @@ pub(super) async fn any(options: &DialOptions, next: &mut usize, probe: Option<&
             let (count, tls) = (config.endpoints.len(), tls.as_ref());
             let endpoint = config.endpoints[turn % count].clone();
             attempts.push(async move {
-                let result = timeout(options.dial_timeout, one(options, &endpoint, tls, turn / count, probe)).await;
-                let silent = |_| Err(unavailable(format!("no response within {:?}", options.dial_timeout)));
-                (turn, endpoint, result.unwrap_or_else(silent))
+                let result = one(options, &endpoint, tls, turn / count, probe).await;
+                (turn, endpoint, result)
             });
         }
         tokio::select! {
@@ -143,15 +143,16 @@ async fn one(
     round: usize,
     probe: Option<&QuorumProbe>,
 ) -> Result<http2::SendRequest<Body>> {
-    if socket_path(endpoint).is_some() {
+    let mut addresses = match socket_path(endpoint) {
         // Pass a placeholder address, because `open_socket` ignores the address for a Unix socket.
-        return any_address(options, endpoint, tls, vec![SocketAddr::from(([0, 0, 0, 0], 0))], probe).await;
-    }
-    let resolved = lookup_host((host(endpoint), endpoint.port_u16().unwrap_or_default())).await;
-    let mut addresses: Vec<SocketAddr> = resolved.map_err(unavailable)?.collect();
+        Some(_) => vec![SocketAddr::from(([0, 0, 0, 0], 0))],
+        // The resolver has time limits of its own.
+        None => names::resolve(host(endpoint), endpoint.port_u16().unwrap_or_default()).await.map_err(unavailable)?,
+    };
     let first = round % addresses.len().max(1);
     addresses.rotate_left(first);
-    any_address(options, endpoint, tls, addresses, probe).await
+    let connected = timeout(options.dial_timeout, any_address(options, endpoint, tls, addresses, probe)).await;
+    connected.unwrap_or_else(|_| Err(unavailable(format!("no response within {:?}", options.dial_timeout))))
 }
 
 /// Tries all addresses of an endpoint, because a headless Service resolves to all members, including frozen and
@@ -207,7 +208,10 @@ async fn one_address(
     let socket = open_socket(options, endpoint, tls, address).await?;
     let cause = match handshake(options, endpoint, socket).await {
         Ok(sender) => return Ok(sender),
-        Err(error) => root_cause(&*error),
+        Err(error) => match error.downcast_ref::<tonic::Status>() {
+            Some(refusal) => return Err(unavailable(refusal.message())),
+            None => root_cause(&*error),
+        },
     };
     if tls.is_none() {
         return Err(unavailable(format!(
@@ -285,7 +289,9 @@ async fn handshake(
     let empty_message = Body::new("\0".repeat(5));
     let response = sender.send_request(probe.body(empty_message)?).await?;
     if response.status().is_server_error() {
-        return Err(format!("HTTP status {}", response.status()).into());
+        // A member that has not started gives its reason.
+        let refusal = tonic::Status::from_header_map(response.headers());
+        return Err(refusal.map_or_else(|| format!("HTTP status {}", response.status()).into(), Into::into));
     }
     Ok(sender)
 }

@@ -3,6 +3,7 @@
 mod dial;
 mod isolation;
 mod members;
+mod names;
 mod probe;
 mod tls;
 mod unary;
