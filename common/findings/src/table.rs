@@ -52,14 +52,23 @@ reasons! {
     }
     PeerTlsFailed {
         rank: Cause(30),
-        meaning: "A TLS handshake between members fails.",
-        remedy: "Give each member a current peer certificate that names the host of its peer URL and comes from a CA \
-                 that all members trust.",
+        meaning: "A TLS handshake between members fails, or only one of two members uses TLS.",
+        remedy: "Give each member a current peer certificate that names the host of its peer URL, allows both \
+                 `serverAuth` and `clientAuth`, and comes from a CA that all members trust.",
         page: "operate/troubleshooting.md#members-cannot-reach-each-other",
+    }
+    DifferentClusters {
+        rank: Cause(35),
+        meaning: "A member calls, is called by, or lists a member of another cluster, which is critical. It is a warning \
+                  if only the endpoints that you gave to `quoratectl` belong to different clusters.",
+        remedy: "Keep every data directory. Stop a retired member, correct the flags or the endpoints, or let the \
+                 members of one cluster join the other.",
+        page: "operate/standalone.md#two-clusters-instead-of-one",
     }
     PeerRejected {
         rank: Cause(40),
-        meaning: "The process at a member's address is another member, or refuses the caller.",
+        meaning: "The process at a member's address is another member or refuses the caller, or an initial member is \
+                  too old for the cluster.",
         remedy: "Check the flags and the log of that process. If the member has moved, correct its peer URL.",
         page: "operate/troubleshooting.md#members-cannot-reach-each-other",
     }
@@ -101,7 +110,7 @@ reasons! {
         rank: Cause(80),
         meaning: "A member cannot reach a peer that is running. Writes may still work, but would stop with the next \
                   restart or failure.",
-        remedy: "Check the firewalls and routes between the members. Stop no member until the link works.",
+        remedy: "Check the firewalls, routes, proxies and MTU between the members. Stop no member until the link works.",
         page: "operate/troubleshooting.md#members-cannot-reach-each-other",
     }
     MemberSlow {
@@ -277,12 +286,11 @@ reasons! {
         remedy: "Renew it. The member reloads its files without a restart.",
         page: "operate/tls.md#expiry-and-invalid-files",
     }
-    DifferentClusters {
+    FlagsDiffer {
         rank: Independent,
-        meaning: "The endpoints that you gave to `quoratectl` belong to more than one cluster.",
-        remedy: "List the members of only one cluster. If they should be one cluster, keep every data directory, and \
-                 compare `quoratectl member list` on both.",
-        page: "operate/troubleshooting.md#diagnose-a-cluster",
+        meaning: "A notice that the members have different limits, so that an election changes what clients may do.",
+        remedy: "Give all members the same value of the flag that the message names.",
+        page: "operate/standalone.md#flags-that-must-agree",
     }
     UserFloods {
         rank: Independent,

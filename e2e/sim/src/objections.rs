@@ -32,8 +32,13 @@ impl World {
             has_same_token: true,
             callee: to,
             has_met_callee: false,
+            dataset_id: None,
         };
-        let Some(objection) = process.starting_point.objection(process.member.node(), &call) else { return Ok(false) };
+        // The applied state matters only for a caller of another cluster.
+        let applied = quorate_state::Machine::new();
+        let Some(objection) = process.starting_point.objection(process.member.node(), applied.catalog(), &call) else {
+            return Ok(false);
+        };
         hold!(member.is_gone(), "I14 {to} halts on its own volume, because {from} {objection}");
         self.count("objections");
         self.say(|| format!("{to} halts: {from} {objection}"));

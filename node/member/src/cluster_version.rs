@@ -6,8 +6,9 @@
 //! lowest of those versions. [`quorate_state::ClusterVersion`] describes which features depend on the version.
 //!
 //! A new cluster does not wait for an initial member that has never started: see [`PeerVersions::for_new_cluster`].
+//! If that member turns out to be too old, it is kept out: see [`AdmissionFacts::version_required_of`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::types::{MemberId, Membership, Time};
 use quorate_state::{ClusterVersion, Command};
@@ -17,9 +18,30 @@ use crate::member::Member;
 
 /// The version of the first release. Every supported build understands it.
 pub const FIRST_RELEASE: ClusterVersion = ClusterVersion::new(0, 1);
+/// The version that an initial member is assumed to support until it connects. With it, a new cluster has every feature
+/// that clients use, and the previous release can still join.
+const UNSEEN_FOUNDER: ClusterVersion = ClusterVersion::V0_6;
 /// How long the leader of a new cluster waits for the remaining initial members before it chooses a version without
 /// them.
 pub const INITIAL_MEMBERS_WAIT_US: u64 = 1_000_000;
+
+/// What the peer connections must know of a member's state.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct AdmissionFacts {
+    /// The highest cluster version that the member's entries may have, but at most its own limit.
+    version: ClusterVersion,
+    /// The voters that have never published their client URLs, which a member does when it first joins.
+    unjoined: BTreeSet<MemberId>,
+    pub dataset_id: Option<u64>,
+}
+
+impl AdmissionFacts {
+    /// Returns the version that a peer must support before it is accepted or gets any entry. Only an initial member
+    /// that has never joined needs this check, because every other member has agreed to the cluster version.
+    pub fn version_required_of(&self, peer: MemberId) -> Option<ClusterVersion> {
+        Some(self.version).filter(|version| *version > FIRST_RELEASE && self.unjoined.contains(&peer))
+    }
+}
 
 /// The versions that connected members have announced.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -59,12 +81,16 @@ impl PeerVersions {
     /// Returns the initial version of a new cluster, based on the versions of the connected members. Returns `None` if
     /// fewer than a majority of the voters are connected.
     ///
-    /// A member that is not connected is assumed to support only the first release, because it may run any release or
-    /// be configured with a lower version.
-    pub fn for_new_cluster(&self, own: MemberId, config: &Membership) -> Option<ClusterVersion> {
+    /// A member that is not connected is assumed to support `unseen`.
+    pub fn for_new_cluster(
+        &self,
+        own: MemberId,
+        config: &Membership,
+        unseen: ClusterVersion,
+    ) -> Option<ClusterVersion> {
         let of = |id: MemberId| if id == own { Some(ClusterVersion::SUPPORTED) } else { self.of(id) };
         let connected = config.voters.iter().filter_map(|id| of(*id)).count();
-        let versions = config.members.keys().map(|id| of(*id).unwrap_or(FIRST_RELEASE));
+        let versions = config.members.keys().map(|id| of(*id).unwrap_or(unseen));
         versions.min().filter(|_| 2 * connected > config.voters.len())
     }
 }
@@ -76,6 +102,20 @@ impl Member {
         self.overview.cluster_version() < FIRST_RELEASE && self.is_serving_leader()
     }
 
+    /// `at_start` is the cluster version that the data directory records. Its entry may not have been applied again yet.
+    pub fn admission_facts(&self, at_start: ClusterVersion) -> AdmissionFacts {
+        let applied = self.overview.cluster_version();
+        // A former leader's proposal may have been replaced by a lower one.
+        let is_settled = applied >= FIRST_RELEASE && !self.node().is_leader();
+        let highest = applied.max(at_start).max(if is_settled { applied } else { self.proposed_version });
+        let is_unjoined = |id: &MemberId| self.config.members.get(id).is_some_and(|info| info.client_urls.is_empty());
+        AdmissionFacts {
+            version: highest.min(self.settings.version_max),
+            unjoined: self.config.voters.iter().copied().filter(is_unjoined).collect(),
+            dataset_id: self.overview.catalog().dataset_id(),
+        }
+    }
+
     /// Proposes the version that all members support, if it is higher than the cluster version.
     pub(crate) fn agree_on_version(&mut self, now: Time, versions: &PeerVersions, out: &mut Vec<MemberEffect>) {
         if !self.is_serving_leader() || self.node().status().is_change_in_flight {
@@ -83,12 +123,15 @@ impl Member {
         }
         let own = self.node().id();
         let lowest = if self.needs_first_version() && now.since(self.serving_since) >= INITIAL_MEMBERS_WAIT_US {
-            versions.for_new_cluster(own, &self.config)
+            // A cluster of release 0.1 can have data but no version, and its absent members are then no late founders.
+            let unseen = if self.overview.revision() <= 1 { UNSEEN_FOUNDER } else { FIRST_RELEASE };
+            versions.for_new_cluster(own, &self.config, unseen)
         } else {
             versions.lowest(own, self.config.members.keys())
         };
         let allowed = lowest.map(|lowest| lowest.min(self.settings.version_max));
         if let Some(version) = allowed.filter(|allowed| *allowed > self.overview.cluster_version()) {
+            self.proposed_version = self.proposed_version.max(version);
             self.propose_own(now, &Command::ClusterVersion(version), out);
         }
     }
@@ -115,15 +158,22 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_assumes_that_absent_members_run_the_oldest_release() {
+    fn a_new_cluster_begins_at_the_lowest_version_of_its_connected_members_and_of_an_unseen_one() {
         let members = ALL.map(|id| (id, Default::default())).into();
         let config = Membership { voters: ALL.into(), members, ..Membership::default() };
         let mut versions = PeerVersions::default();
-        assert_eq!(versions.for_new_cluster(OWN, &config), None, "a minority cannot choose the version");
+        assert_eq!(
+            versions.for_new_cluster(OWN, &config, UNSEEN_FOUNDER),
+            None,
+            "a minority cannot choose the version"
+        );
         versions.connected(ALL[1], ClusterVersion::SUPPORTED);
-        assert_eq!(versions.for_new_cluster(OWN, &config), Some(FIRST_RELEASE));
+        assert_eq!(versions.for_new_cluster(OWN, &config, UNSEEN_FOUNDER), Some(ClusterVersion::V0_6));
+        let older = versions.connected(ALL[1], ClusterVersion::V0_4);
+        assert_eq!(versions.for_new_cluster(OWN, &config, UNSEEN_FOUNDER), Some(ClusterVersion::V0_4));
+        versions.disconnected(older);
         versions.connected(ALL[2], ClusterVersion::SUPPORTED);
-        assert_eq!(versions.for_new_cluster(OWN, &config), Some(ClusterVersion::SUPPORTED));
+        assert_eq!(versions.for_new_cluster(OWN, &config, UNSEEN_FOUNDER), Some(ClusterVersion::SUPPORTED));
     }
 
     /// A peer can accept an abandoned connection attempt later than the connection that replaced it. The test therefore

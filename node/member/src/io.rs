@@ -11,6 +11,7 @@
 //!   change or transfer with its own effect.
 //! - Snapshots follow the contract of `quorate_raft::io`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -91,6 +92,9 @@ pub enum MemberInput {
     },
     /// The versions that the connected members have announced.
     Versions(PeerVersions),
+    /// The peers that this member's entries and forwarded writes cannot reach, although its other messages do. The shell
+    /// passes this about twice a second.
+    BlockedLinks(BTreeSet<MemberId>),
 
     // A notification from this member's log thread that writes are durable.
     Written {
@@ -251,6 +255,8 @@ pub enum PeerMessage {
         sent: Time,
         report: DelayReport,
     },
+    /// The leader's entries do not reach the receiver. It needs cluster version 0.7.
+    EntriesBlocked,
 }
 
 /// Why a forwarded write was refused. It has not been executed.

@@ -64,6 +64,7 @@
 //! - [`replication`] delays the acknowledgement of writes that need more than a majority.
 //! - [`PushPlan`] turns a follower's request into the commands of a replica cluster.
 //! - [`slowness`] compares a member with its peers, and moves leadership away from a slow one.
+//! - `links` keeps a member whose entries or writes do not arrive from leading or serving.
 //! - `resting` lowers the heartbeat rate of an idle cluster.
 //! - [`monitoring`] measures the lag of members and the election rate.
 //! - `changes` handles membership changes and leadership transfers, and `stopping` handles graceful shutdown.
@@ -83,6 +84,7 @@ pub mod health;
 mod identity;
 pub mod io;
 mod lessor;
+mod links;
 mod member;
 pub mod monitoring;
 pub mod objection;

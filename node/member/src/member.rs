@@ -10,6 +10,7 @@ use quorate_state::{ClusterVersion, Overview, StateReader};
 use crate::batches::{BatchLimits, BatchSizes, Batches};
 use crate::disk_space::{OwnSpace, Space};
 use crate::io::{MemberEffect, MemberInput, PeerMessage};
+use crate::links::Links;
 use crate::reads::Reads;
 use crate::replication::{ReplicationQuestions, Watching};
 use crate::requests::{OpenRequests, Request, Retry};
@@ -131,6 +132,9 @@ pub struct Member {
     pub(crate) batches: Batches,
     pub(crate) space: Space,
     pub(crate) slowness: Slowness,
+    pub(crate) links: Links,
+    /// The highest cluster version that this member has proposed.
+    pub(crate) proposed_version: ClusterVersion,
     pub(crate) resting: Resting,
     pub(crate) stopping: Stopping,
     pub(crate) sealed_report: SealedReport,
@@ -169,6 +173,8 @@ impl Member {
             batches: Batches::new(settings.batches),
             space: Space::new(settings.space, configured_buffers),
             slowness: Slowness::default(),
+            links: Links::default(),
+            proposed_version: ClusterVersion::default(),
             resting: Resting::default(),
             stopping: Stopping::default(),
             sealed_report: SealedReport::default(),
@@ -204,6 +210,7 @@ impl Member {
                 self.on_await_decision(now, token, kept, within_us)
             }
             MemberInput::GiveUp { token } => self.give_up(token),
+            MemberInput::Msg { from, msg } if self.links.ignores(from, &msg) => {}
             MemberInput::Msg { from, msg } => self.step_core(now, core::Input::Msg { from, msg }, out),
             MemberInput::Peer { from, message } => self.on_peer_message(now, from, message, out),
             MemberInput::PeerGone { peer } => {
@@ -214,6 +221,7 @@ impl Member {
             }
             MemberInput::Dropped { to } => self.step_core(now, core::Input::Dropped { to }, out),
             MemberInput::Versions(versions) => self.agree_on_version(now, &versions, out),
+            MemberInput::BlockedLinks(blocked) => self.on_blocked_links(blocked, out),
             MemberInput::Written { upto } => {
                 self.slowness.note_written(now, upto, self.node.settings().stall_us);
                 self.step_core(now, core::Input::Written { upto }, out);
@@ -305,6 +313,7 @@ impl Member {
             PeerMessage::SealedIndexes(indexes) => self.step_core(now, core::Input::SealedIndexes { indexes }, out),
             PeerMessage::Probe { sent, is_busy } => self.on_probe(now, from, (sent, is_busy), out),
             PeerMessage::ProbeAnswer { sent, report } => self.on_probe_answer(now, from, sent, report),
+            PeerMessage::EntriesBlocked => self.links.told = Some((from, now)),
         }
     }
 

@@ -6,8 +6,11 @@
 //! that the member weighs here. Until they have had time to call, the member neither votes nor campaigns.
 
 use quorate_raft::Node;
-use quorate_raft::types::{Index, MemberId, Membership, Recovered};
+use quorate_raft::types::{Entry, Index, MemberId, Membership, Payload, Recovered};
 use quorate_state::history::FIRST_INCARNATION;
+use quorate_state::{Catalog, Command, RestoreCommand};
+
+use crate::decode_proposal;
 
 /// The longest pause of a member between two attempts to connect to a peer. Releases before 0.6 pause for 3 s after a
 /// refusal.
@@ -16,6 +19,8 @@ pub const REDIAL_US: u64 = 500_000;
 pub const LOOPBACK_WAIT_US: u64 = 2 * REDIAL_US;
 /// The default wait of any other member. An attempt that got no response is repeated after up to 1.5 s.
 pub const NETWORK_WAIT_US: u64 = 4 * REDIAL_US;
+/// The entry that assigns a dataset ID is smaller than this, so larger entries need not be decoded.
+const IDENTIFY_BYTES_MAX: usize = 1_024;
 
 /// What a caller on the peer port says about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,6 +34,8 @@ pub struct PeerCall {
     pub callee: MemberId,
     /// Whether the caller has met `callee` before. A caller of release 0.6 says so after it has been refused.
     pub has_met_callee: bool,
+    /// The ID of the caller's data, which a restore keeps. A caller of release 0.7 sends it after it has been refused.
+    pub dataset_id: Option<u64>,
 }
 
 /// Why a call proves that this member must halt.
@@ -53,6 +60,17 @@ pub struct StartingPoint {
     /// The last index of a log that was just bootstrapped or restored, and that no leader has written to.
     unused_index: Option<Index>,
     must_wait: bool,
+    /// The dataset ID in the log of an only voter, which applies its log only after it has waited for objections.
+    logged_dataset_id: Option<u64>,
+}
+
+fn dataset_id_in(entry: &Entry) -> Option<u64> {
+    let Payload::Data(data) = &entry.payload else { return None };
+    let proposal = decode_proposal(Some(data).filter(|data| data.len() <= IDENTIFY_BYTES_MAX)?.clone())?;
+    match proposal.command.without_caller() {
+        Command::Restore(RestoreCommand::Identify { dataset_id }) => Some(*dataset_id),
+        _ => None,
+    }
 }
 
 fn is_only_voter(config: &Membership, id: MemberId) -> bool {
@@ -69,6 +87,7 @@ impl StartingPoint {
             incarnation: disk.incarnation,
             unused_index: is_unused.then_some(disk.snapshot.index),
             must_wait: is_alone || is_unused,
+            logged_dataset_id: is_alone.then(|| disk.entries.iter().find_map(dataset_id_in)).flatten(),
         }
     }
 
@@ -78,8 +97,8 @@ impl StartingPoint {
         self.must_wait
     }
 
-    /// Returns the reason why the member must halt after `call`, if there is one.
-    pub fn objection(&self, node: &Node, call: &PeerCall) -> Option<Objection> {
+    /// Returns the reason why the member must halt after `call`, if there is one. `applied` is its applied state.
+    pub fn objection(&self, node: &Node, applied: &Catalog, call: &PeerCall) -> Option<Objection> {
         let status = node.status();
         let config = &status.newest_config.config;
         let is_alone = is_only_voter(config, status.id);
@@ -93,17 +112,18 @@ impl StartingPoint {
             };
         }
         // The cluster ID differs from that of a predecessor if the cluster was restored, or if this member's flags have
-        // changed. It also differs for another cluster, which must not stop a cluster that has had other members. The
-        // tests below are therefore narrow.
+        // changed. It also differs for a stranger, which must not stop a member that has data. Member IDs do not tell
+        // these apart, because they are derived from addresses, which are reused.
         let is_restored = self.incarnation > FIRST_INCARNATION;
         let is_caller_restored = call.incarnation > FIRST_INCARNATION;
         let is_successor = is_caller_restored && call.callee == status.id;
         let is_unused = self.unused_index == Some(status.last_index);
-        if !is_restored && is_alone && is_successor {
+        // A restore into a running cluster gives it the dataset of the caller too, but a later incarnation.
+        let has_later_copy = call.dataset_id.is_some()
+            && call.dataset_id == applied.dataset_id().or(self.logged_dataset_id)
+            && call.incarnation > applied.incarnation();
+        if !is_restored && is_alone && is_successor && (is_unused || has_later_copy) {
             return Some(Objection::Superseded);
-        }
-        if !is_restored && call.has_met_callee && call.has_same_token && is_alone && config.members.len() == 1 {
-            return config.removed.is_empty().then_some(Objection::AddressInUse);
         }
         // A restore is expected to meet the members of the cluster that it replaces, unless it has already replaced
         // them once. Initial members are expected to meet a fellow whose list of members has a mistake.
@@ -116,7 +136,7 @@ impl StartingPoint {
 #[cfg(test)]
 mod tests {
     use quorate_raft::Settings;
-    use quorate_raft::types::{Entry, HardState, Payload, SnapshotMeta, Time};
+    use quorate_raft::types::{HardState, SnapshotMeta, Time, Token};
 
     use super::*;
 
@@ -129,6 +149,7 @@ mod tests {
         has_same_token: true,
         callee: OWN,
         has_met_callee: false,
+        dataset_id: None,
     };
     const OTHER_CLUSTER: PeerCall = PeerCall { has_same_cluster_id: false, callee: MemberId(9), ..PEER };
     const SUCCESSOR: PeerCall = PeerCall { incarnation: RESTORED, callee: OWN, ..OTHER_CLUSTER };
@@ -152,7 +173,12 @@ mod tests {
     }
 
     fn objection(disk: Recovered, call: PeerCall) -> Option<Objection> {
-        StartingPoint::of(OWN, &disk).objection(&Node::restart(Settings::lan(OWN), disk, Time(0), 1), &call)
+        let applied = quorate_state::Machine::new();
+        StartingPoint::of(OWN, &disk).objection(
+            &Node::restart(Settings::lan(OWN), disk, Time(0), 1),
+            applied.catalog(),
+            &call,
+        )
     }
 
     #[test]
@@ -177,9 +203,21 @@ mod tests {
     fn a_member_halts_for_a_later_incarnation_but_not_for_an_earlier_one() {
         let recovered = PeerCall { incarnation: RESTORED, ..PEER };
         assert_eq!(objection(used(empty(&[1, 2, 3])), recovered), Some(Objection::Superseded));
-        assert_eq!(objection(used(empty(&[1])), SUCCESSOR), Some(Objection::Superseded));
         assert_eq!(objection(restored(), recovered), None);
         assert_eq!(objection(restored(), PeerCall { callee: OWN, ..OTHER_CLUSTER }), None);
+    }
+
+    #[test]
+    fn a_restored_cluster_halts_a_member_with_data_only_if_it_was_restored_from_that_data() {
+        let mut saved = used(empty(&[1]));
+        let identify = Command::Restore(RestoreCommand::Identify { dataset_id: 7 });
+        let payload = Payload::Data(crate::encode_proposal(OWN, Token(1), &identify));
+        saved.entries.push(Entry { term: 1, index: 2, payload });
+        let verdicts =
+            [None, Some(8), Some(7)].map(|id| objection(saved.clone(), PeerCall { dataset_id: id, ..SUCCESSOR }));
+        assert_eq!(verdicts, [None, None, Some(Objection::Superseded)]);
+        assert_eq!(objection(used(empty(&[1])), SUCCESSOR), None);
+        assert_eq!(objection(empty(&[1]), SUCCESSOR), Some(Objection::Superseded));
     }
 
     #[test]
@@ -192,7 +230,7 @@ mod tests {
         let acquainted = PeerCall { has_met_callee: true, ..OTHER_CLUSTER };
         assert_eq!(objection(empty(&[1, 2, 3]), acquainted), Some(Objection::AddressInUse));
         assert_eq!(objection(used(empty(&[1, 2, 3])), acquainted), None);
-        assert_eq!(objection(used(empty(&[1])), acquainted), Some(Objection::AddressInUse));
+        assert_eq!(objection(used(empty(&[1])), acquainted), None);
         assert_eq!(objection(used(restored()), acquainted), None);
         assert_eq!(objection(used(empty(&[1])), OTHER_CLUSTER), None);
         assert_eq!(objection(used(restored()), SUCCESSOR), None);

@@ -17,6 +17,7 @@ mod request;
 mod response;
 mod routes;
 pub(crate) mod rpcs;
+mod waiting;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,7 @@ use tonic::service::Routes;
 use crate::Args;
 use crate::auth::Authenticator;
 pub use crate::config::args::ETCD_VERSION;
+use crate::config::compaction::Retention;
 use crate::engine::handle::{Handle, NodeStatus};
 use crate::features::leases::LeaseService;
 use crate::features::load::LoadService;
@@ -50,9 +52,9 @@ use middleware::server::serve_on;
 use middleware::spreading::ClientSpreader;
 use monitoring::health;
 pub(crate) use monitoring::request_log::RequestLogs;
-pub(crate) use quorate::fault_admin::FaultAdmin;
 use request::record::Recorder;
 use routes::Wiring;
+pub(crate) use waiting::{WaitReason, WaitingServer};
 
 /// The etcd cluster and storage version that the member reports.
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
@@ -101,6 +103,8 @@ pub struct Options {
     /// member that keeps failing it, so slowness alone must not fail it.
     pub is_named_etcd: bool,
     pub compacts_automatically: bool,
+    /// The flags that should be the same on all members, with their values.
+    pub(crate) common_flags: Vec<(&'static str, String)>,
     pub(crate) request_logs: RequestLogs,
     replay: request::logged_state::ReplayCache,
     #[cfg(feature = "spans")]
@@ -126,6 +130,7 @@ impl Options {
             has_operator: args.has_operator(),
             is_named_etcd: args.is_named_etcd,
             compacts_automatically: args.compaction.retention()?.is_some(),
+            common_flags: common_flags(args)?,
         })
     }
 
@@ -137,6 +142,22 @@ impl Options {
             spans: self.spans.clone(),
         })
     }
+}
+
+/// Returns the flags that decide what clients may do, depending on which member leads or is called.
+fn common_flags(args: &Args) -> Result<Vec<(&'static str, String)>> {
+    let retention = match args.compaction.retention()? {
+        Some(Retention::Time(time)) => format!("{}s", time.as_secs()),
+        Some(Retention::Revisions(count)) => format!("{count} revisions"),
+        None => "0".to_owned(),
+    };
+    Ok(vec![
+        ("--auto-compaction-retention", retention),
+        ("--max-learners", args.max_learners.to_string()),
+        ("--max-request-bytes", args.max_request_bytes.to_string()),
+        ("--max-txn-ops", args.max_txn_ops.to_string()),
+        ("--quota-backend-bytes", args.quota_backend_bytes.to_string()),
+    ])
 }
 
 /// The services that exchange messages with peers. For that reason they are created during the member's startup and
@@ -184,6 +205,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     let budgets = |port| shared.memory.budgets(port).clone();
     let shares = ConnectionShares::new(connections.clients.clone(), budgets(PortKind::Client), CONNECTION_BYTES);
     let spreader = options.has_operator.then(|| ClientSpreader::start(handle.clone(), shares.clone()));
+    tasks::spawn(answer_after_removal(handle.clone(), waiting::copies_of(&listeners.client)?, tls.clone()));
     let (mut clients, mut others) = (Vec::new(), Vec::new());
     for (what, port, routes, group, sockets, slots) in [
         ("clients", PortKind::Client, client, &tls.client, listeners.client, &connections.clients),
@@ -227,6 +249,15 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     tokio::select! {
         gone = try_join_all(clients.into_iter().map(|client| async { client.await? })) => gone.map(drop),
         (ended, _, _) = select_all(others) => ended?,
+    }
+}
+
+/// Takes over the client port if the member leaves because it was removed. A member that stops closes the port instead.
+async fn answer_after_removal(handle: Handle, sockets: Vec<(Listener, Mode)>, tls: Tls) {
+    handle.shared.left().await;
+    if handle.status().raft.is_removed {
+        let _server = WaitingServer::after_removal(sockets, &tls);
+        std::future::pending().await
     }
 }
 

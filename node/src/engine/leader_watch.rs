@@ -22,34 +22,41 @@ impl KnownLeader {
 }
 
 #[derive(Debug)]
-pub(crate) struct LeaderWatch(watch::Sender<KnownLeader>);
+pub(crate) struct LeaderWatch {
+    known: watch::Sender<KnownLeader>,
+    /// Like `known`, but without a leader with which this member cannot exchange entries or writes.
+    usable: watch::Sender<KnownLeader>,
+}
 
 impl LeaderWatch {
     pub(crate) fn without_leader(since: Time) -> LeaderWatch {
-        LeaderWatch(watch::Sender::new(KnownLeader { leader: None, since }))
+        let [known, usable] = [(); 2].map(|()| watch::Sender::new(KnownLeader { leader: None, since }));
+        LeaderWatch { known, usable }
     }
 
-    pub(crate) fn update(&self, now: Time, leader: Option<(MemberId, Term)>) {
-        self.0.send_if_modified(|known| {
-            let is_changed = known.leader != leader;
-            if is_changed {
-                *known = KnownLeader { leader, since: now };
-            }
-            is_changed
-        });
+    pub(crate) fn update(&self, now: Time, leader: Option<(MemberId, Term)>, is_cut_off: bool) {
+        for (sender, leader) in [(&self.known, leader), (&self.usable, leader.filter(|_| !is_cut_off))] {
+            sender.send_if_modified(|known| {
+                let is_changed = known.leader != leader;
+                if is_changed {
+                    *known = KnownLeader { leader, since: now };
+                }
+                is_changed
+            });
+        }
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<KnownLeader> {
-        self.0.subscribe()
+        self.known.subscribe()
     }
 
     pub(crate) fn is_lost_for(&self, grace: Duration) -> bool {
-        self.0.borrow().grace_left(grace) == Some(Duration::ZERO)
+        self.usable.borrow().grace_left(grace) == Some(Duration::ZERO)
     }
 
-    /// Returns once this member has continuously had no leader for the duration `grace`.
+    /// Returns once this member has continuously had no usable leader for the duration `grace`.
     pub(crate) async fn lost_for(&self, grace: Duration) {
-        let mut changes = self.subscribe();
+        let mut changes = self.usable.subscribe();
         loop {
             let left = changes.borrow_and_update().grace_left(grace);
             match left {

@@ -18,6 +18,8 @@ pub struct NodeStatus {
     pub monitored: Monitored,
     pub delays: DelayReport,
     pub slow: Option<SlowMark>,
+    /// Why this member cannot serve clients although it hears from a leader.
+    pub cut_off: Option<&'static str>,
     /// When this member last became leader; it may have stopped leading since.
     pub led_since_us: u64,
     pub failover_count: u64,
@@ -37,6 +39,7 @@ impl NodeStatus {
             monitored: Monitored::default(),
             delays: DelayReport::default(),
             slow: None,
+            cut_off: None,
             led_since_us: 0,
             failover_count: 0,
             last_failover_ms: 0,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_datadir::halted;
@@ -10,9 +10,9 @@ use quorate_datadir::start::{self, OpenedDirectory};
 use quorate_log::{DirectoryOwner, Options};
 use quorate_raft::types::{MemberId, MemberInfo, Membership};
 use quorate_state::history::FIRST_INCARNATION;
-use tokio::sync::watch;
 
 use super::remedies;
+use crate::api::WaitReason;
 use crate::config::args::{Args, ClusterState, TOKEN_DEFAULT};
 use crate::config::urls::{parse_cluster, share_an_address};
 use crate::hash;
@@ -20,6 +20,8 @@ use crate::tls::ListenerGroup;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 
 const JOIN_PAUSE: Duration = Duration::from_millis(500);
+/// A member that waits this long to join logs a warning.
+const LONG_JOIN: Duration = Duration::from_secs(10);
 
 fn sorted(urls: &[String]) -> Vec<&str> {
     let set: BTreeSet<&str> = urls.iter().map(String::as_str).collect();
@@ -106,13 +108,12 @@ async fn own_urls(args: &Args, members: &BTreeMap<String, Vec<String>>) -> Vec<S
 }
 
 /// Bootstraps or joins a cluster, and also returns the membership that the member uses until its log has one. A new
-/// directory cannot join a cluster that knows that its member has run before. In that case, the reason is sent on
-/// `lost`.
+/// directory cannot join a cluster that knows that its member has run before. That is reported as a loss.
 pub(super) async fn create(
     args: &Args,
     peer_tls: &ListenerGroup,
     options: Options,
-    lost: &watch::Sender<String>,
+    reason: &WaitReason,
 ) -> Result<(OpenedDirectory, Membership)> {
     let (identity, config, known) = match args.initial_cluster_state {
         ClusterState::New => {
@@ -130,7 +131,7 @@ pub(super) async fn create(
             (identity, config.clone(), config)
         }
         ClusterState::Existing => {
-            let (identity, known) = join(args, peer_tls, lost).await?;
+            let (identity, known) = join(args, peer_tls, reason).await?;
             (identity, Membership::default(), known)
         }
     };
@@ -141,7 +142,7 @@ pub(super) async fn create(
 pub(super) async fn join(
     args: &Args,
     peer_tls: &ListenerGroup,
-    lost: &watch::Sender<String>,
+    reason: &WaitReason,
 ) -> Result<(DirectoryOwner, Membership)> {
     let members = parse_cluster(&args.initial_cluster)?;
     let named = members.iter().filter(|(name, _)| **name != args.name).flat_map(|(_, urls)| urls.clone());
@@ -154,7 +155,7 @@ pub(super) async fn join(
     }
     let hello = Hello::anonymous(ConnectionPurpose::Members, token_hash(args));
     let mut lost_ids = halted::lost_ids(&args.dir())?;
-    let mut last_logged = String::new();
+    let (began, mut last_logged) = (Instant::now(), (String::new(), false));
     loop {
         let (mut why, mut is_lost) = (String::new(), false);
         let urls = own_urls(args, &members).await;
@@ -175,11 +176,12 @@ pub(super) async fn join(
                              here: its votes and acknowledgements are lost. {}",
                             remedies::add_again(args, *member)
                         );
-                        lost.send_replace(why.clone());
+                        reason.lose(&why);
                         is_lost = true;
                         break;
                     }
                     if let Some((member, _)) = own {
+                        reason.clear();
                         tracing::info!(%member, cluster_id = format!("{cluster_id:x}"), "joining a cluster");
                         return Ok((DirectoryOwner { cluster_id, member_id: member.0, incarnation }, config));
                     }
@@ -191,14 +193,15 @@ pub(super) async fn join(
                 Err(error) => why = format!("{error:#}"),
             }
         }
-        if why != last_logged {
-            if is_lost {
-                tracing::error!("cannot join: {why}");
-            } else {
-                tracing::info!("waiting to join: {why}");
-            }
-            last_logged = why;
+        reason.wait(&format!("it is waiting to join: {why}"));
+        let state = (why, !is_lost && began.elapsed() >= LONG_JOIN);
+        match &state {
+            _ if state == last_logged => {}
+            (why, _) if is_lost => tracing::error!("cannot join: {why}"),
+            (why, true) => tracing::warn!("still waiting to join: {why}"),
+            (why, false) => tracing::info!("waiting to join: {why}"),
         }
+        last_logged = state;
         tokio::time::sleep(JOIN_PAUSE).await;
     }
 }
@@ -248,9 +251,7 @@ mod tests {
             &format!("--initial-cluster=a={named}"),
             &format!("--initial-advertise-peer-urls={announced}"),
         ]);
-        create(&args, &ListenerGroup::plain(Role::Peer), args.log_options(1), &watch::Sender::new(String::new()))
-            .await
-            .map(drop)
+        create(&args, &ListenerGroup::plain(Role::Peer), args.log_options(1), &WaitReason::default()).await.map(drop)
     }
 
     #[tokio::test]

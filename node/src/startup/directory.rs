@@ -1,7 +1,6 @@
 //! Opens the data directory of a starting member, or reports why the member must not serve from it.
 
 use anyhow::{Context, Result};
-use futures::future::join_all;
 use quorate_datadir::halted::HaltRecord;
 use quorate_datadir::layout;
 use quorate_datadir::start::{self, DirectoryState, IntactDirectory, OpenedDirectory, PermanentLoss, REPAIRS_MAX};
@@ -46,9 +45,8 @@ impl DirectoryOpener<'_> {
         interrupts: &mut Interrupts,
     ) -> Result<Option<(OpenedDirectory, Membership)>> {
         let (args, (fault, fault_text)) = (self.args, watch::channel(String::new()));
-        let (lost, lost_text) = watch::channel(String::new());
-        let repair = StartRepair { args, peer_tls: &self.tls.peer, fault: &fault, lost: &lost };
-        let _faults = api::FaultAdmin::serve(&args.name, &lost_text, &listeners.api.admin, &self.tls.admin)?;
+        let reason = listeners.waiting.reason.clone();
+        let repair = StartRepair { args, peer_tls: &self.tls.peer, fault: &fault, reason: &reason };
         let damaged = DamagedMember::new(args.dir(), &self.tls.peer, fault_text);
         // Let a stop signal interrupt this, because the checkpoint may be gigabytes or the disk may hang.
         let halt = match interrupts.unless_stopped(self.open(listeners, &damaged, &repair)).await {
@@ -62,12 +60,8 @@ impl DirectoryOpener<'_> {
         };
         let remedy = remedies::replace(args);
         tracing::error!("{halt}. {remedy}");
-        lost.send_replace(format!("{}. {remedy}", halt.why));
+        reason.lose(&format!("{}. {remedy}", halt.why));
         fault.send_replace(halt.why);
-        // Close the ports that nothing will serve, so that clients turn to another member at once, and probes do not
-        // hang.
-        listeners.api.client.clear();
-        listeners.api.metrics.clear();
         damaged.serve_during(&listeners.peer, interrupts.next()).await;
         Ok(None)
     }
@@ -85,7 +79,7 @@ impl DirectoryOpener<'_> {
             match spawn_blocking(move || start::examine(&dir, options)).await?? {
                 DirectoryState::New => {
                     self.options.authenticator.check_flags(Machine::new().catalog().auth())?;
-                    return bootstrap::create(args, &self.tls.peer, options, repair.lost).await;
+                    return bootstrap::create(args, &self.tls.peer, options, repair.reason).await;
                 }
                 DirectoryState::Intact(intact) => {
                     self.check_flags(&intact).await?;
@@ -96,21 +90,15 @@ impl DirectoryOpener<'_> {
                 }
                 DirectoryState::LostCheckpoint(lost) if repairs == REPAIRS_MAX => return Err(lost.error),
                 DirectoryState::DamagedLog { error, checkpoint } => {
-                    let repaired = while_repairing(
-                        listeners,
-                        damaged,
-                        fault,
-                        repair.log(options, checkpoint.map(|meta| *meta), error),
-                    )
-                    .await;
-                    repaired.context(start::cannot_open(&args.dir()))?;
+                    let repairing = repair.log(options, checkpoint.map(|meta| *meta), error);
+                    damaged.serve_during(&listeners.peer, repairing).await.context(start::cannot_open(&args.dir()))?;
                 }
                 DirectoryState::LostCheckpoint(lost) => {
-                    while_repairing(listeners, damaged, fault, repair.checkpoint(*lost)).await?
+                    damaged.serve_during(&listeners.peer, repair.checkpoint(*lost)).await?
                 }
             }
             fault.send_replace(String::new());
-            repair.lost.send_replace(String::new());
+            repair.reason.clear();
             repairs += 1;
         }
     }
@@ -124,20 +112,4 @@ impl DirectoryOpener<'_> {
         self.options.authenticator.scan_log(&recovered.entries, machine.applied_index());
         self.options.authenticator.check_flags(machine.catalog().auth())
     }
-}
-
-/// Answers the peers during `repair`. If the repair takes so long that it reports a fault, clients and probes no longer
-/// wait.
-async fn while_repairing(
-    listeners: &AllListeners,
-    damaged: &DamagedMember<'_>,
-    fault: &watch::Sender<String>,
-    repair: impl Future<Output = Result<()>>,
-) -> Result<()> {
-    let turn_away = async {
-        let _ = fault.subscribe().wait_for(|text| !text.is_empty()).await;
-        join_all(listeners.api.client.iter().chain(&listeners.api.metrics).map(|(socket, _)| socket.turn_away())).await;
-        std::future::pending().await
-    };
-    tokio::select! { repaired = damaged.serve_during(&listeners.peer, repair) => repaired, never = turn_away => never }
 }

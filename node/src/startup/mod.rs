@@ -127,12 +127,13 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     }
     etcdutl::answer_late_members(&handle, &local);
     serve_peers(listeners.peer, &local, &listeners.api.connections, handle.memory(), &peers_runtime)?;
-    let threads = Threads { args: &args, inbox: inbox.clone(), shared, ending, starting_point };
+    let threads = Threads { args: &args, inbox: inbox.clone(), shared, ending, starting_point, version_at_start };
     let threads = threads.start(member, inputs, peers, is_activated, opened.log, state, &at_start)?;
     start_services(&args, &handle, &local, &tls, &leases, &registers)?;
     tasks::spawn(wall_clock::follow(handle.clone(), options.authenticator.clone()));
     let identity = handle.identity();
     tracing::info!(member = %identity.member_id, cluster_id = format!("{:x}", identity.cluster_id), generation = identity.generation, "started");
+    drop(listeners.waiting);
     let served = async {
         let services = api::Services { leases, registers, holds, load, local };
         api::serve(handle, services, options, tls, listeners.api).await.context("serving ended")?;
@@ -156,12 +157,16 @@ async fn restore_and_bind(
         return Ok(None);
     }
     let tls = args.open_tls()?;
-    let Some(listeners) = interrupts.unless_stopped(AllListeners::bind(args)).await? else { return Ok(None) };
+    let Some(listeners) = interrupts.unless_stopped(AllListeners::bind(args, &tls)).await? else { return Ok(None) };
     tasks::spawn(tls.clone().keep_fresh());
     let restored = match etcdutl_output {
-        Some(output) => interrupts.unless_stopped(etcdutl::restore(args, output, &tls.peer, &listeners.peer)).await?,
+        Some(output) => {
+            let restoring = etcdutl::restore(args, output, &tls.peer, &listeners.peer, &listeners.waiting.reason);
+            interrupts.unless_stopped(restoring).await?
+        }
         None => Some(restore::force_new_cluster(args, &tls.peer).await?),
     };
+    listeners.waiting.reason.clear();
     Ok(restored.map(|()| (tls, listeners)))
 }
 
@@ -335,6 +340,7 @@ impl Origin<'_> {
             addresses: Mutex::default(),
             members: Mutex::new((newest.at, newest.config.clone())),
             identities: Identities::open(shared.files.small.peers.clone())?.with_own_starts(own_starts),
+            facts: ArcSwap::default(),
             versions: Arc::default(),
             traffic: shared.traffic.clone(),
             peer_restarts: transport::PeerRestarts::default(),
@@ -406,6 +412,7 @@ fn start_services(
     tasks::spawn(publish(handle.clone(), args.name.clone(), args.advertise_client_urls.clone(), tls.peer.mode));
     tasks::spawn(initialization::run(handle.clone(), local.clone(), registers.clone()));
     tasks::spawn(placement::watch_address(handle.clone(), args.clone()));
+    tasks::spawn(placement::watch_listed_peers(handle.clone(), local.clone(), args.clone()));
     tasks::spawn(compaction::finish(handle.clone()));
     tasks::spawn(leases.manager().clone().end_expired());
     tasks::spawn(registers.clone().follow());
@@ -422,11 +429,12 @@ fn start_services(
 struct AllListeners {
     peer: Vec<TcpListener>,
     api: api::Listeners,
+    waiting: api::WaitingServer,
     _socket_files: Vec<listen::SocketFile>,
 }
 
 impl AllListeners {
-    async fn bind(args: &Args) -> Result<AllListeners> {
+    async fn bind(args: &Args, groups: &Tls) -> Result<AllListeners> {
         let connections = Connections::within(quorate_process::open_files_max())?;
         let peer = listen::bind_tcp("--listen-peer-urls", &args.listen_peer_urls, args.tls.peer_tls_mode).await?;
         let (tls, mut files) = (&args.tls, Vec::new());
@@ -435,9 +443,11 @@ impl AllListeners {
         let admin =
             listen::bind("--listen-admin-urls", &args.listen_admin_urls, tls.admin_tls_mode, &mut files).await?;
         let metrics = listen::bind("--listen-metrics-urls", &args.listen_metrics_urls, None, &mut files).await?;
+        let api = api::Listeners { client, admin, metrics, connections };
         Ok(AllListeners {
             peer: peer.into_iter().map(|(socket, _)| socket).collect(),
-            api: api::Listeners { client, admin, metrics, connections },
+            waiting: api::WaitingServer::start(&args.name, &api, groups, args.notify_socket.clone())?,
+            api,
             _socket_files: files,
         })
     }

@@ -1,5 +1,5 @@
-//! Compares the flags with the stored membership, to notice a data directory at the wrong member and a member at a new
-//! address.
+//! Compares the flags with the stored membership, to notice a data directory at the wrong member, a member at a new
+//! address, and listed peers that have formed another cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,11 +12,15 @@ use super::bootstrap::resolve_to_same_member;
 use crate::config::args::Args;
 use crate::config::urls::{is_loopback, parse_cluster, share_an_address};
 use crate::engine::handle::Handle;
+use crate::system::clock;
+use crate::transport::{self, ConnectionPurpose, Frame, Hello, Local, NO_TOKEN, PeerSighting};
 
 /// The delay before the addresses are first compared. A member whose URLs were updated while it was stopped learns of
 /// that in this time.
 const COMPARE_AFTER: Duration = Duration::from_secs(3);
 const COMPARE_EVERY: Duration = Duration::from_secs(3);
+/// The pause between calls to the listed peers that are no members doubles within this range while none answers.
+const LISTED_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// Fails if the data directory is another member's. If the member ran, the peers would see two directories with one ID,
 /// and halt both.
@@ -86,6 +90,35 @@ pub(super) async fn watch_address(handle: Handle, args: Args) {
         }
         compared = stored;
         tokio::time::sleep(COMPARE_EVERY).await;
+    }
+}
+
+/// Reports the members of other clusters that `--initial-cluster` lists. A member ignores that list once it has data, so
+/// members that have each run alone stay separate clusters.
+pub(super) async fn watch_listed_peers(handle: Handle, local: Arc<Local>, args: Args) {
+    let mut listed = parse_cluster(&args.initial_cluster).unwrap_or_default();
+    listed.remove(&args.name);
+    // The operator keeps the flags of a member, and the names of its former peers can come back in a new cluster.
+    if listed.is_empty() || args.has_operator() {
+        return;
+    }
+    let (hello, mut pause) = (Hello::anonymous(ConnectionPurpose::Members, NO_TOKEN), LISTED_PAUSE.0);
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = LISTED_PAUSE.1.min(2 * pause);
+        let config = handle.status().raft.newest_config.config.clone();
+        let is_member = |urls: &[String]| config.members.values().any(|info| share_an_address(&info.peer_urls, urls));
+        let ask = async |urls: &Vec<String>| match transport::ask_members(urls, &local.peer_tls, &hello).await {
+            Ok(Frame::Members { cluster_id, .. }) if cluster_id != local.hello.cluster_id => {
+                local.traffic.sightings.note(clock::now(), PeerSighting::Listed { urls: urls.clone() });
+                true
+            }
+            _ => false,
+        };
+        let asked = Vec::from_iter(listed.values().filter(|urls| !is_member(urls)).map(ask));
+        if futures::future::join_all(asked).await.contains(&true) {
+            pause = LISTED_PAUSE.0;
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::{bootstrap, remedies};
+use crate::api::WaitReason;
 use crate::config::args::Args;
 use crate::config::urls::parse_cluster;
 use crate::features::disk_check::log_repairs;
@@ -32,8 +33,8 @@ pub(super) struct StartRepair<'a> {
     pub peer_tls: &'a ListenerGroup,
     /// Receives the reason why the member cannot start, for its peers.
     pub fault: &'a watch::Sender<String>,
-    /// Receives that reason and its remedy for the operator, which takes it for a permanent loss.
-    pub lost: &'a watch::Sender<String>,
+    /// Receives that reason and its remedy for probes, clients and the operator.
+    pub reason: &'a WaitReason,
 }
 
 impl StartRepair<'_> {
@@ -115,11 +116,12 @@ impl StartRepair<'_> {
         if is_late && self.fault.send_replace(why.to_owned()).is_empty() {
             tracing::error!("{}", text());
         }
+        self.reason.wait(&if is_late { text() } else { "it is repairing its data directory".to_owned() });
         // Without a quorum, a member that has not started yet may still bring the missing data.
         let hello = Hello::anonymous(ConnectionPurpose::Members, bootstrap::token_hash(self.args));
-        if is_late && self.lost.borrow().is_empty() && transport::ask_members(urls, self.peer_tls, &hello).await.is_ok()
+        if is_late && self.reason.loss().is_none() && transport::ask_members(urls, self.peer_tls, &hello).await.is_ok()
         {
-            self.lost.send_replace(text());
+            self.reason.lose(&text());
         }
         tokio::time::sleep(if is_late { LATER_ROUND_PAUSE } else { ROUND_PAUSE }).await;
     }

@@ -48,15 +48,6 @@ impl Listener {
         }
     }
 
-    /// Closes every connection at once, so that clients turn to another member. Never returns.
-    pub(crate) async fn turn_away(&self) {
-        loop {
-            if self.accept(Duration::from_secs(1)).await.is_err() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }
-    }
-
     /// Whether only processes of this machine can connect.
     pub(crate) fn is_local(&self) -> io::Result<bool> {
         match self {

@@ -7,8 +7,8 @@ use anyhow::{Result, bail};
 use quorate_raft::types::MemberId;
 
 use super::Local;
+use super::dial::{connect, read_frame, read_request, write_frame};
 use super::frame::{CheckAnswer, CheckRequest, ConnectionPurpose, Frame, Hello};
-use super::link::{connect, read_frame, write_frame};
 use crate::tls::Stream;
 
 pub(crate) async fn ask_check(local: &Arc<Local>, to: MemberId, request: CheckRequest) -> Result<CheckAnswer> {
@@ -21,6 +21,6 @@ pub(crate) async fn ask_check(local: &Arc<Local>, to: MemberId, request: CheckRe
 
 pub(super) async fn answer(stream: &mut Stream, local: &Local) -> Result<()> {
     let handler = local.handlers.checks.get()?;
-    let Frame::CheckRequest(request) = read_frame(stream).await? else { bail!("unexpected request frame") };
+    let Frame::CheckRequest(request) = read_request(stream).await? else { bail!("unexpected request frame") };
     write_frame(stream, &Frame::CheckAnswer(handler(request).await)).await
 }

@@ -8,6 +8,8 @@ use super::ConnectionPurpose;
 
 /// A running peer that can reach this member sends something at least this often.
 pub(crate) const PEER_SILENT_MS_MAX: u64 = 6_000;
+/// A link counts as blocked after this long, which is more than a connection attempt and its pause take.
+const BLOCKED_AFTER_US: u64 = 3_000_000;
 /// The connections whose failures are recorded.
 const WATCHED: [ConnectionPurpose; 3] = [ConnectionPurpose::Control, ConnectionPurpose::Bulk, ConnectionPurpose::Load];
 
@@ -22,6 +24,8 @@ pub(crate) struct ContactRecord {
     errors: [Option<ContactError>; WATCHED.len()],
     /// When the peer became reachable or unreachable.
     since: Option<Time>,
+    /// Since when the control connection has worked while the bulk connection has not.
+    blocked_since: Option<Time>,
     heard_at: Option<Time>,
     /// The boot nonce of the peer's last process and its disk error, if that error has ended the process.
     pub(super) last_exit: Option<(u64, String)>,
@@ -34,6 +38,7 @@ impl Default for ContactRecord {
         ContactRecord {
             errors: [pending, None, None],
             since: None,
+            blocked_since: None,
             heard_at: None,
             last_exit: None,
             clock_offset_ms: None,
@@ -50,6 +55,13 @@ impl ContactRecord {
         if self.since.is_none() || was_failing != self.error().is_some() {
             self.since = Some(began);
         }
+        let is_blocked = self.is_connected() && self.errors[1].is_some();
+        self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(began));
+    }
+
+    /// Whether heartbeats and votes reach the peer, but entries and forwarded writes do not.
+    pub(super) fn is_blocked(&self, now: Time) -> bool {
+        self.blocked_since.is_some_and(|since| now.since(since) >= BLOCKED_AFTER_US)
     }
 
     pub(crate) fn note_heard(&mut self, now: Time) {
@@ -92,7 +104,7 @@ impl ContactRecord {
 
 #[cfg(test)]
 mod tests {
-    use super::ConnectionPurpose::{Control, Load};
+    use super::ConnectionPurpose::{Bulk, Control, Load};
     use super::*;
 
     #[test]
@@ -111,5 +123,16 @@ mod tests {
         assert_eq!(seen(&record, 6), (Failure::Tls, 3_000));
         record.note_heard(second(60));
         assert_eq!(seen(&record, 61), (Failure::Tls, 1_000));
+    }
+
+    #[test]
+    fn a_link_is_blocked_only_if_its_bulk_connection_keeps_failing_beside_a_working_control_connection() {
+        let (mut record, second) = (ContactRecord::default(), |count: u64| Time(count * 1_000_000));
+        record.note(second(1), Bulk, Some((Failure::NoResponse, String::new())));
+        assert!(!record.is_blocked(second(20)), "the peer is down");
+        record.note(second(20), Control, None);
+        assert_eq!([22, 23].map(|at| record.is_blocked(second(at))), [false, true]);
+        record.note(second(24), Bulk, None);
+        assert!(!record.is_blocked(second(24)));
     }
 }

@@ -9,28 +9,26 @@ use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 use quorate_member::objection::PeerCall;
 use quorate_member::{MemberInput, ReadLevel};
 use quorate_process::locked;
-use quorate_raft::frame as envelope;
 use quorate_raft::io::ReadMode;
 use quorate_raft::types::MemberId;
 use quorate_state::ClusterVersion;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
-use super::frame::{ConnectionPurpose, FRAME_HEADER_BYTES, Frame, Hello, IdentityMessage};
-use super::link::{read_frame, read_small_frame, tune, write_frame};
+use super::dial::{ONE_SIDED_TLS, read_small_frame, tune, write_frame};
+use super::frame::{ConnectionPurpose, Frame, Hello, IdentityMessage, LinkMessage};
 use super::refusal_log::RefusalLog;
-use super::{Local, Refused, checks, holds, leases, load, registers, repairs, restores, snapshots};
-use crate::mailbox::channels::{DriverInput, PeerInput};
+use super::sightings::{PeerSighting, other_cluster_refusal};
+use super::{Local, Refused, checks, holds, inflow, leases, load, registers, repairs, restores, snapshots};
+use crate::mailbox::channels::DriverInput;
 use crate::system::connections::{ConnectionSlot, ConnectionSlots};
 use crate::system::memory::budget::ClientBudgets;
 use crate::system::{clock, tasks};
-use crate::tls::{ListenerGroup, Stream, is_silence};
+use crate::tls::{ListenerGroup, Mode, Stream, is_silence};
 
 /// The time within which a caller must send its hello frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// The member stops reading from a connection while this many KiB of its input are waiting for the driver.
-const WAITING_KIB_MAX: u32 = 64 << 10;
 /// The time limit for responding to a membership request.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -72,7 +70,9 @@ pub(super) async fn greeted(
     tls: &ListenerGroup,
 ) -> Result<(Stream, Box<Hello>)> {
     tune(&stream)?;
-    let mut stream = match tls.accepted(stream, tls.mode).await {
+    // A caller in plain text is heard, so that it can be told why it is refused.
+    let mode = if tls.mode == Mode::Required { Mode::Preferred } else { tls.mode };
+    let mut stream = match tls.accepted(stream, mode).await {
         Ok(stream) => stream,
         Err(error) => {
             if !is_silence(&error) {
@@ -81,7 +81,16 @@ pub(super) async fn greeted(
             return Err(error);
         }
     };
+    let lacks_tls = tls.mode == Mode::Required && matches!(stream, Stream::Plain(_));
+    if lacks_tls {
+        tls.log_rejection(address, "the caller sent plain text, but this port requires TLS");
+    }
     let first = tokio::time::timeout(HELLO_TIMEOUT, read_small_frame(&mut stream)).await.context("no hello")??;
+    if lacks_tls {
+        let why = format!("{ONE_SIDED_TLS}: the called member requires it");
+        write_frame(&mut stream, &Frame::Welcome { refusal: Some(why.clone().into()) }).await?;
+        bail!(why);
+    }
     let Frame::Hello(hello) = first else { bail!("the first frame is not a hello") };
     Ok((stream, hello))
 }
@@ -117,8 +126,9 @@ async fn connection(
         let why = refused.why.clone();
         refusals.note(&local.hello, &hello, &refused);
         write_frame(&mut stream, &Frame::Welcome { refusal: Some(refused) }).await?;
-        if is_link && hello.cluster_id != local.hello.cluster_id && has_met_callee(&mut stream, &hello).await {
-            let call = PeerCall { has_met_callee: true, ..call(&local.hello, &hello) };
+        if is_link && hello.cluster_id != local.hello.cluster_id {
+            local.traffic.sightings.note(clock::now(), PeerSighting::Caller { urls: hello.peer_urls.clone() });
+            let call = with_evidence(&mut stream, call(&local.hello, &hello)).await;
             local.inbox.post(DriverInput::Called { call, caller_urls: hello.peer_urls });
         }
         bail!(why);
@@ -130,6 +140,13 @@ async fn connection(
     }
     if hello.purpose == ConnectionPurpose::Control && hello.version >= ClusterVersion::V0_4 {
         share_known_starts(&mut stream, local, hello.member).await?;
+    }
+    let is_acknowledged = is_link && hello.version.min(local.hello.version) >= ClusterVersion::V0_7;
+    if is_acknowledged {
+        write_frame(&mut stream, &Frame::Link(LinkMessage::Received { bytes: 0 })).await?;
+        if locked(&local.members).1.removed.contains(&hello.member) {
+            write_frame(&mut stream, &Frame::Link(LinkMessage::CallerRemoved)).await?;
+        }
     }
     write_frame(&mut stream, &Frame::Welcome { refusal: None }).await?;
     if is_link {
@@ -151,10 +168,10 @@ async fn connection(
         ConnectionPurpose::Control | ConnectionPurpose::Bulk => {
             let is_control = hello.purpose == ConnectionPurpose::Control;
             let _known = is_control.then(|| local.versions.connected(hello.member, hello.version));
-            let ended = messages(&mut stream, local, &hello).await;
-            // Report both connections, because a dead leader's last message can follow the end of the other one.
-            local.inbox.post(MemberInput::PeerGone { peer: hello.member });
-            ended
+            // Report the end of both connections, because a dead leader's last message can follow the end of the other
+            // one. An abandoned connection says nothing about its sender, which may have a new one.
+            let ended = inflow::receive(stream, local, &hello, is_acknowledged).await;
+            ended.inspect_err(|_| local.inbox.post(MemberInput::PeerGone { peer: hello.member }))
         }
     }
 }
@@ -175,13 +192,25 @@ fn call(own: &Hello, hello: &Hello) -> PeerCall {
         has_same_token: hello.token_hash == own.token_hash,
         callee: hello.to,
         has_met_callee: false,
+        dataset_id: None,
     }
 }
 
-/// Whether a caller that was refused sends a start of the member that it expected. Other callers close the connection.
-async fn has_met_callee(stream: &mut Stream, hello: &Hello) -> bool {
-    let frame = tokio::time::timeout(HELLO_TIMEOUT, read_small_frame(stream)).await;
-    matches!(frame, Ok(Ok(Frame::Identity(IdentityMessage::KnownStarts(starts)))) if starts.iter().any(|start| start.member == hello.to))
+/// Adds what a caller of another cluster sends after it has been refused. It then closes the connection.
+async fn with_evidence(stream: &mut Stream, mut call: PeerCall) -> PeerCall {
+    let reading = async {
+        while let Ok(Frame::Identity(message)) = read_small_frame(stream).await {
+            match message {
+                IdentityMessage::KnownStarts(starts) => {
+                    call.has_met_callee = starts.iter().any(|start| start.member == call.callee);
+                }
+                IdentityMessage::Dataset { id } => call.dataset_id = Some(id),
+                IdentityMessage::NonceRequest { .. } | IdentityMessage::NonceResponse { .. } => break,
+            }
+        }
+    };
+    let _ = tokio::time::timeout(HELLO_TIMEOUT, reading).await;
+    call
 }
 
 /// Asks the caller for the nonce of its process start at the recorded generation. The caller is not refused if it has
@@ -214,11 +243,7 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         };
     }
     if hello.cluster_id != own.cluster_id {
-        let why = format!(
-            "cluster {:x} is not {:x}: stop the members of a cluster that was replaced, or correct --initial-cluster",
-            hello.cluster_id, own.cluster_id
-        );
-        return Err(why.into());
+        return Err(other_cluster_refusal(hello.cluster_id, own.cluster_id).into());
     }
     if hello.incarnation < own.incarnation {
         // Halt the connecting member. Otherwise, if several members from before the restore returned together, they
@@ -252,6 +277,17 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         let why = format!("this is member {}, not {}, which has moved or was replaced", own.member, hello.to);
         return Err(why.into());
     }
+    if let Some(required) =
+        local.facts.load().version_required_of(hello.member).filter(|needed| hello.version < *needed)
+    {
+        let (member, version) = (hello.member, hello.version);
+        local.traffic.sightings.note(clock::now(), PeerSighting::OlderFounder { member, version });
+        let remedy = "upgrade it, or raise its --max-cluster-version";
+        return Err(format!(
+            "the cluster began at version {required}, but the caller supports only {version}: {remedy}"
+        )
+        .into());
+    }
     // A member whose disk hangs must still be able to report that. These connections only read.
     if hello.purpose == ConnectionPurpose::Load && local.identities.has_admitted(hello) {
         return Ok(());
@@ -272,39 +308,4 @@ async fn members(stream: &mut Stream, local: &Local) -> Result<()> {
     let started = local.identities.started();
     let answer = Frame::Members { cluster_id, incarnation, at, config: (*config).clone(), started };
     write_frame(stream, &answer).await
-}
-
-async fn messages(stream: &mut Stream, local: &Local, hello: &Hello) -> Result<()> {
-    let from = hello.member;
-    let traffic = local.traffic.of(from);
-    let mut stream = tokio::io::BufReader::with_capacity(64 << 10, traffic.counted(stream));
-    let buffer_permit = Arc::new(Semaphore::new(WAITING_KIB_MAX as usize));
-    loop {
-        let (mut inputs, mut bytes) = (Vec::new(), 0);
-        // Frames that arrived together are passed on together, because each send may wake the driver.
-        while inputs.is_empty() || begins_with_frame(stream.buffer()) {
-            let frame = read_frame(&mut stream).await?;
-            bytes += frame.size_bytes();
-            inputs.push(match frame {
-                Frame::Msgs(msgs) => {
-                    msgs.iter().for_each(|msg| traffic.note_received(msg));
-                    PeerInput::Msgs(msgs)
-                }
-                Frame::Peer(message) => PeerInput::Message(message),
-                other => bail!("unexpected frame {other:?}"),
-            });
-        }
-        if local.identities.is_revoked(from, hello.generation) {
-            bail!("member {from} has another data directory, or has started again");
-        }
-        traffic.contact().note_heard(clock::now());
-        let kib = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX).min(WAITING_KIB_MAX);
-        let buffer_permit = buffer_permit.clone().acquire_many_owned(kib).await?;
-        local.inbox.send(DriverInput::Peer { from, inputs, buffer_permit })?;
-    }
-}
-
-fn begins_with_frame(bytes: &[u8]) -> bool {
-    let Some(header) = bytes.first_chunk() else { return false };
-    envelope::body_bytes(*header, bytes.len()).is_ok_and(|body| FRAME_HEADER_BYTES + body <= bytes.len())
 }

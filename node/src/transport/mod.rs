@@ -13,21 +13,26 @@
 
 mod checks;
 mod contact;
+mod dial;
 pub mod frame;
 mod handlers;
 mod holds;
 mod identities;
+mod inflow;
 mod leases;
 mod link;
 mod listener;
 mod load;
+mod names;
 mod peer_restarts;
+mod progress;
 mod refusal_log;
 mod registers;
 mod repairs;
 mod requests;
 mod restores;
 mod shared;
+mod sightings;
 mod snapshots;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -35,13 +40,14 @@ mod traffic;
 mod unstarted;
 pub(crate) mod versions;
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::{Bytes, BytesMut};
 use quorate_datadir::checkpoints::Snapshots;
+use quorate_member::cluster_version::AdmissionFacts;
 use quorate_member::{ForwardRefusal, MemberInput, PeerMessage, PeerVersions};
 use quorate_process::locked;
 use quorate_raft::types::{ConfigId, Index, MemberId, Membership, Term, Time};
@@ -51,8 +57,11 @@ use tokio::task::AbortHandle;
 
 pub(crate) use checks::ask_check;
 pub(crate) use contact::{HAS_EXITED, PEER_SILENT_MS_MAX};
-use frame::FRAME_HEADER_BYTES;
+#[cfg(any(test, feature = "test-support"))]
+pub(crate) use dial::read_frame;
+pub(crate) use dial::{ONE_SIDED_TLS, ask_members, is_running};
 pub use frame::{ConnectionPurpose, Frame, Hello};
+use frame::{FRAME_HEADER_BYTES, LinkMessage};
 pub(crate) use handlers::PeerHandlers;
 pub(crate) use holds::HoldLinks;
 pub(crate) use identities::Identities;
@@ -60,16 +69,16 @@ pub use identities::Refused;
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) use identities::reread_identities;
 pub(crate) use leases::LeaderLink;
-#[cfg(any(test, feature = "test-support"))]
-pub(crate) use link::read_frame;
-pub(crate) use link::{addresses, ask_members, is_running};
+pub(crate) use link::LOSES_DATA;
 pub(crate) use listener::serve;
 pub(crate) use load::{LoadLinks, PeerLoadRequest};
+pub(crate) use names::addresses;
 pub(crate) use peer_restarts::PeerRestarts;
 pub(crate) use registers::RegisterLinks;
 pub(crate) use repairs::{announce_exit, ask_checkpoint, fitting_answer, offer_entries};
 pub(crate) use restores::{RestoreCall, ask_restore, serve_restores};
 use shared::SharedSocket;
+pub(crate) use sightings::{PeerSighting, is_other_cluster_refusal};
 pub(crate) use traffic::{PeerTraffic, Traffic};
 pub(crate) use unstarted::{CANNOT_START, DamagedMember};
 
@@ -89,6 +98,9 @@ const PORTION_BYTES: usize = 1 << 20;
 /// that the member can learn of its removal.
 const REMOVED_PEER_KEPT_US: u64 = 60_000_000;
 
+/// The beginning of the message that a removed member logs. Start-up scripts search for these words of etcd.
+pub(crate) const REMOVED: &str = "the member has been permanently removed from the cluster";
+
 /// The state that all peer connections share.
 pub(crate) type Local = Opaque<LocalParts>;
 
@@ -101,6 +113,7 @@ pub(crate) struct LocalParts {
     /// The newest committed configuration, which is sent to joining members.
     pub members: Mutex<(ConfigId, Arc<Membership>)>,
     pub identities: Identities,
+    pub facts: ArcSwap<AdmissionFacts>,
     pub versions: Arc<ConnectedVersions>,
     pub traffic: Arc<Traffic>,
     /// Tracks which process of each peer has connected, to detect restarts.
@@ -172,6 +185,8 @@ pub(crate) struct ConnectionLine {
     pub queued_bytes: AtomicUsize,
     /// The connection's writer, or `None` while there is no connection.
     pub stream: ArcSwapOption<SharedSocket>,
+    /// Asks the driver for a ping, because only the driver may add to the queue.
+    pub wants_ping: AtomicBool,
     pub traffic: Arc<PeerTraffic>,
 }
 
@@ -266,6 +281,33 @@ impl Peers {
         }
     }
 
+    /// Tells the connections what they must know to judge a peer.
+    pub(crate) fn set_facts(&self, facts: AdmissionFacts) {
+        if **self.local.facts.load() != facts {
+            self.local.facts.store(Arc::new(facts));
+        }
+    }
+
+    /// Whether a peer may be unable to read this member's entries.
+    fn may_be_too_old(&self, id: MemberId) -> bool {
+        let required = self.local.facts.load().version_required_of(id);
+        required.is_some() && self.local.versions.of(id) < required
+    }
+
+    /// Pings the unused connections, and returns the peers that entries and forwarded writes cannot reach.
+    pub(crate) fn check_links(&self, now: Time) -> BTreeSet<MemberId> {
+        for queue in self.peers.values().flat_map(|peer| [&peer.control, &peer.bulk]) {
+            if queue.line.wants_ping.swap(false, Ordering::Relaxed) {
+                queue.is_taken(vec![Frame::Link(LinkMessage::Ping { padding: 0 })]);
+            }
+        }
+        self.peers
+            .iter()
+            .filter(|(_, peer)| peer.bulk.line.traffic.contact().is_blocked(now))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
     /// Stores the committed configuration, which is sent to members that ask to join.
     pub(crate) fn set_committed(&self, at: ConfigId, config: Arc<Membership>) {
         *locked(&self.local.members) = (at, config);
@@ -298,8 +340,14 @@ impl Peers {
     /// dropped messages.
     pub(crate) fn flush(&mut self) -> Vec<MemberInput> {
         let mut unsent = Vec::new();
+        let has_appends = self.peers.iter().filter(|(_, peer)| !peer.appends.is_empty()).map(|(to, _)| *to);
+        let withheld = Vec::from_iter(has_appends.filter(|to| self.may_be_too_old(*to)));
         for (to, peer) in &mut self.peers {
             let to = *to;
+            if withheld.contains(&to) {
+                peer.appends.clear();
+                unsent.push(MemberInput::Dropped { to });
+            }
             if peer.appends.is_empty() && peer.control_msgs.is_empty() && peer.forwards.is_empty() {
                 continue;
             }
@@ -349,6 +397,9 @@ impl Peers {
     /// receiver drops its previous connection when it accepts a new connection, so two concurrent transfers would keep
     /// interrupting each other and never finish.
     pub(crate) fn send_snapshot(&mut self, to: MemberId, term: Term) {
+        if self.may_be_too_old(to) {
+            return self.local.inbox.post(MemberInput::SnapshotSent { to, index: NO_SNAPSHOT, ok: false });
+        }
         let local = self.local.clone();
         let sending = self.runtime.spawn(async move {
             let (index, result) = snapshots::send(&local, to, term).await;
@@ -437,7 +488,7 @@ mod tests {
             let (seen, count) = (seen.clone(), count.clone());
             tokio::spawn(async move {
                 let Ok(Frame::Hello(hello)) = read_frame(&mut stream).await else { return };
-                link::write_frame(&mut stream, &Frame::Welcome { refusal: None })
+                dial::write_frame(&mut stream, &Frame::Welcome { refusal: None })
                     .await
                     .expect("the caller waits for the welcome frame");
                 let number = (hello.purpose == purpose).then(|| count.fetch_add(1, Ordering::Relaxed));

@@ -11,8 +11,8 @@ use quorate_process::locked;
 use quorate_raft::types::{Entry, Index};
 use tokio::sync::oneshot;
 
+use super::dial::{connect, read_frame, read_request, reportable, write_frame};
 use super::frame::{ConnectionPurpose, Frame, Hello};
-use super::link::{connect, read_frame, reportable, write_frame};
 use super::{Local, snapshots};
 use crate::mailbox::channels::DriverInput;
 use crate::tls::{ListenerGroup, Stream};
@@ -102,7 +102,7 @@ pub(crate) async fn announce_exit(local: &Local, why: &str) {
 /// Serves requests until the peer closes the connection.
 pub(super) async fn answer(stream: &mut Stream, local: &Local, hello: &Hello) -> Result<()> {
     loop {
-        let (first, last) = match read_frame(stream).await? {
+        let (first, last) = match read_request(stream).await? {
             Frame::EntriesRequest { first, last } => (first, last),
             Frame::SnapshotFrom { .. } => {
                 let chain = local.handlers.checkpoints.get()?(()).await.context("there is no checkpoint to send")?;

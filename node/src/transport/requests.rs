@@ -1,19 +1,22 @@
 //! Requests to another member, on a separate connection for each protocol. They bypass the driver, so they cannot delay
-//! an election.
+//! an election. A connection is replaced if a request is outstanding and nothing arrives for several seconds.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use futures::{TryStreamExt, stream};
 use quorate_raft::types::MemberId;
 use tokio::sync::{mpsc, oneshot};
+use tokio_util::io::InspectReader;
 
 use super::Local;
+use super::dial::{connect, contact_error, read_frame, read_request, write_frame};
 use super::frame::{ConnectionPurpose, Frame, Hello};
-use super::link::{connect, contact_error, read_frame, write_frame};
 use super::listener::check;
+use super::progress::{self, ConnectionStalled, QuietTicks, STALLED_TICKS};
 use crate::system::{clock, tasks};
 use crate::tls::Stream;
 
@@ -144,9 +147,10 @@ async fn carry<I: Inquiry>(
     let note = |error: &_| local.traffic.of(to).contact().note(clock::now(), I::PURPOSE, Some(contact_error(error)));
     let mut stream = connect(&local.urls_of(to), &local.peer_tls, &hello).await.inspect_err(note)?;
     if I::NEEDS_IDENTITY {
-        check_identity(local, to, &mut stream).await?;
+        check_identity(local, to, &mut stream, I::ANSWER_TIMEOUT).await?;
     }
-    let (mut reader, mut writer) = tokio::io::split(stream);
+    let ((reader, mut writer), received) = (tokio::io::split(stream), AtomicU64::new(0));
+    let mut reader = InspectReader::new(reader, |bytes| _ = received.fetch_add(bytes.len() as u64, Ordering::Relaxed));
     let waiting = Mutex::new(HashMap::new());
     let lock = || waiting.lock().unwrap_or_else(PoisonError::into_inner);
     let asking = async {
@@ -175,12 +179,20 @@ async fn carry<I: Inquiry>(
             }
         }
     };
-    tokio::select! { ended = asking => ended, ended = hearing => ended }
+    let judging = async {
+        let (mut ticks, mut quiet) = (progress::ticks(), QuietTicks::default());
+        while quiet.tick(received.load(Ordering::Relaxed), !lock().is_empty()) < STALLED_TICKS {
+            ticks.tick().await;
+        }
+        bail!(ConnectionStalled)
+    };
+    tokio::select! { ended = asking => ended, ended = hearing => ended, ended = judging => ended }
 }
 
 /// Reads and checks the hello with which the dialed member responds.
-async fn check_identity(local: &Arc<Local>, to: MemberId, stream: &mut Stream) -> Result<()> {
-    let Frame::Hello(hello) = read_frame(stream).await? else { bail!("the peer did not identify itself") };
+async fn check_identity(local: &Arc<Local>, to: MemberId, stream: &mut Stream, limit: Duration) -> Result<()> {
+    let first = tokio::time::timeout(limit, read_frame(stream)).await.context("no hello")??;
+    let Frame::Hello(hello) = first else { bail!("the peer did not identify itself") };
     if hello.member != to {
         bail!("it is member {}", hello.member);
     }
@@ -206,7 +218,7 @@ pub(super) async fn answer<I: Inquiry, A: Future<Output = Result<I::Answer>>>(
 ) -> Result<()> {
     let (reader, mut writer) = tokio::io::split(stream);
     let requests = stream::try_unfold(reader, |mut reader| async move {
-        let Some(asked) = I::request(read_frame(&mut reader).await?) else { bail!("it asks otherwise") };
+        let Some(asked) = I::request(read_request(&mut reader).await?) else { bail!("it asks otherwise") };
         Ok(Some((asked, reader)))
     });
     let answers = requests.map_ok(|(number, request)| {

@@ -10,8 +10,8 @@ use quorate_member::restore_agreement::{RestoreReply, RestoreRequest, RestoreSub
 use quorate_raft::types::MemberId;
 use tokio::net::TcpListener;
 
+use super::dial::{connect, read_frame, read_small_frame, write_frame};
 use super::frame::{ConnectionPurpose, Frame, Hello};
-use super::link::{connect, read_frame, read_small_frame, write_frame};
 use super::unstarted::accept_all;
 use crate::tls::{ListenerGroup, Stream};
 

@@ -24,8 +24,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
+use super::dial::{connect, read_frame, write_frame};
 use super::frame::{ConnectionPurpose, Frame, Hello};
-use super::link::{connect, read_frame, write_frame};
 use super::{Local, NO_SNAPSHOT};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;

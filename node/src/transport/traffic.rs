@@ -13,20 +13,24 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::io::{InspectReader, InspectWriter};
 
 use super::contact::ContactRecord;
+use super::sightings::PeerSightings;
 use crate::system::clock;
 use crate::system::durations::Durations;
 
 /// The traffic counters of all peers.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic(Mutex<BTreeMap<MemberId, Arc<PeerTraffic>>>);
+pub(crate) struct Traffic {
+    peers: Mutex<BTreeMap<MemberId, Arc<PeerTraffic>>>,
+    pub sightings: PeerSightings,
+}
 
 impl Traffic {
     pub(crate) fn of(&self, member: MemberId) -> Arc<PeerTraffic> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(member).or_default().clone()
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner).entry(member).or_default().clone()
     }
 
     pub(crate) fn all(&self) -> Vec<(MemberId, Arc<PeerTraffic>)> {
-        let peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         peers.iter().map(|(member, traffic)| (*member, traffic.clone())).collect()
     }
 
@@ -46,7 +50,7 @@ impl Traffic {
 
     /// Drops the counters of removed members once their connections have closed.
     pub(super) fn forget_removed_members(&self, config: &Membership) {
-        let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         peers.retain(|member, traffic| config.contains(*member) || Arc::strong_count(traffic) > 1);
     }
 }

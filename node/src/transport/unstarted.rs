@@ -13,8 +13,8 @@ use quorate_raft::types::{Entry, Index, LogPosition};
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, watch};
 
+use super::dial::{read_small_frame, write_frame};
 use super::frame::{ConnectionPurpose, Frame, Hello};
-use super::link::{read_small_frame, write_frame};
 use super::listener::greeted;
 use super::repairs::fitting_answer;
 use crate::system::connections::{ConnectionSlot, ConnectionSlots};

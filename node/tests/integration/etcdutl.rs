@@ -7,6 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_datadir::durable_file::checked_line;
+use quorate_datadir::layout::RESTORE_AGREEMENT;
 use quorate_proto::etcdserverpb::{HashKvRequest, MemberListRequest};
 use quorate_testbed::{initial_cluster, tool};
 
@@ -189,4 +191,29 @@ async fn a_restored_directory_in_which_etcd_has_run_is_refused_and_its_remedy_wo
         log.split('`').find(|text| text.starts_with("--restore-from")).unwrap().split(' ').collect();
     restart_until(&mut other, 0, &remedy, "ready to serve").await;
     assert_one_cluster(&other, &[0], "from etcd").await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcdutl: `cargo xtask test tools`"]
+async fn a_member_that_restores_the_same_snapshot_hours_later_is_not_added() {
+    let mut cluster = Cluster::start(2, &[]);
+    let file = save(&cluster, "good").await;
+    (0..2).for_each(|at| restore(&mut cluster, at, &file, false, &[]));
+    cluster.flags = vec![listing_only_itself(&cluster, 0)];
+    cluster.run(0, "new");
+    assert_one_cluster(&cluster, &[0], "good").await;
+    // Date the restore back by two hours.
+    cluster.members[0].kill();
+    let record = cluster.data_dir(0).join(RESTORE_AGREEMENT);
+    let mut words: Vec<String> = fs::read_to_string(&record).unwrap().split(' ').take(5).map(str::to_owned).collect();
+    words[3] = format!("{:x}", u64::from_str_radix(&words[3], 16).unwrap() - 7_200_000_000);
+    fs::write(record, checked_line(&words.join(" "))).unwrap();
+    cluster.run(0, "new");
+    assert_one_cluster(&cluster, &[0], "good").await;
+
+    cluster.flags.clear();
+    cluster.run(1, "existing");
+    until("the refusal", || async { cluster.log(1).contains("is running with its own data").then_some(()) }).await;
+    let list = cluster.members[0].cluster().member_list(MemberListRequest { linearizable: true }).await.unwrap();
+    assert_eq!(list.get_ref().members.len(), 1);
 }

@@ -86,13 +86,11 @@ async fn a_first_member_with_an_empty_or_early_directory_halts_before_it_serves_
     let metrics = format!("127.0.0.1:{}", quorate_testbed::free_port());
     let log =
         restart_until(&mut cluster, 0, &[&alone, &format!("--listen-metrics-urls=http://{metrics}")], HALTED).await;
-    until("the metrics port is closed", || async {
-        let error = tokio::net::TcpStream::connect(&metrics).await.err()?;
-        (error.kind() == std::io::ErrorKind::ConnectionRefused).then_some(())
-    })
-    .await;
     assert!(log.contains("`quoratectl member add m0 --peer-urls"), "{log}");
-    until("the client port is closed", || async { cluster.members[0].refuses_clients().then_some(()) }).await;
+    for address in [metrics.parse().unwrap(), cluster.members[0].client_address()] {
+        let (code, why) = until("a probe gets the reason", || async { crate::common::http(address, "/readyz") }).await;
+        assert!(code == 503 && why.contains("member add m0"), "{why}");
+    }
     restart_until(&mut cluster, 0, &[&alone, "--force-new-cluster"], "ready to serve").await;
     assert_eq!(cluster.members[0].count_here().await, Some(1));
 }

@@ -65,7 +65,7 @@ async fn an_alarm_stops_writes_that_add_data_on_every_member() {
     assert_eq!(cluster.log(2).matches("started member").count(), starts);
 }
 
-async fn await_version(cluster: &Cluster, version: ClusterVersion) {
+pub async fn await_version(cluster: &Cluster, version: ClusterVersion) {
     for member in &cluster.members {
         until("the version is agreed", || async {
             member.status().await.filter(|status| status.cluster_version == version.to_string())
@@ -100,7 +100,7 @@ async fn a_new_cluster_serves_every_feature_from_its_first_request() {
         .unwrap_or_else(|status| panic!("{started} of {count}: {status}"));
         let listed = list.into_inner().members.into_iter().filter(|member| !member.client_ur_ls.is_empty());
         assert_eq!(listed.count(), started);
-        let version = if started == count { ClusterVersion::SUPPORTED } else { FIRST_RELEASE };
+        let version = if started == count { ClusterVersion::SUPPORTED } else { ClusterVersion::V0_6 };
         assert_eq!(member.status().await.expect("it runs").cluster_version, version.to_string());
     }
 }

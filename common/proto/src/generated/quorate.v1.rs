@@ -208,6 +208,12 @@ pub struct MemberState {
     /// what its peers last reported about themselves; only between members
     #[prost(message, repeated, tag = "24")]
     pub relayed_findings: ::prost::alloc::vec::Vec<ClusterFinding>,
+    /// the flags that should be the same on all members; only between members
+    #[prost(map = "string, string", tag = "25")]
+    pub common_flags: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// Whether a member can reach one of its peers.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+const SMALL_BYTES_MAX: usize = 1_400;
+const NEVER: Duration = Duration::from_hours(24);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkCut {
@@ -10,6 +13,8 @@ pub enum LinkCut {
     Silent,
     /// Connections are closed.
     Reset,
+    /// A connection stops for good at its first large piece of data, as behind a link with too small an MTU.
+    LargeData,
 }
 
 #[derive(Debug, Default)]
@@ -19,6 +24,8 @@ pub(super) struct LinkTable {
     pub delays: BTreeMap<usize, Duration>,
     /// The keys are the calling and the called member.
     pub cuts: BTreeMap<(usize, usize), Option<LinkCut>>,
+    /// The connections to a member that were opened before this time carry nothing more.
+    pub stalls: BTreeMap<usize, Instant>,
 }
 
 impl LinkTable {
@@ -33,6 +40,16 @@ impl LinkTable {
     /// Returns the one-way delay of a link, which is the larger of the delays of the two members that it connects.
     pub fn delay(&self, from: usize, to: usize) -> Duration {
         self.delays.get(&from).max(self.delays.get(&to)).copied().unwrap_or_default()
+    }
+
+    /// Returns how long a piece of data is held on a connection that was opened at `opened`.
+    pub fn hold(&self, (from, to): (usize, usize), opened: Instant, bytes: usize) -> Duration {
+        let is_too_large = bytes > SMALL_BYTES_MAX && self.cuts.get(&(from, to)) == Some(&Some(LinkCut::LargeData));
+        if is_too_large || self.stalls.get(&to).is_some_and(|since| opened < *since) {
+            NEVER
+        } else {
+            self.delay(from, to)
+        }
     }
 }
 

@@ -138,14 +138,15 @@ async fn accept(listener: TcpListener, route: impl Fn() -> Vec<u16>, faults: Arc
 /// Forwards a connection while its link is not cut.
 async fn serve(client: TcpStream, servers: Vec<SocketAddr>, faults: Arc<ProxyFaults>) -> io::Result<()> {
     let Some(to) = faults.member else {
-        return forward(client, TcpStream::connect(&servers[..]), &faults, || Duration::ZERO).await;
+        return forward(client, TcpStream::connect(&servers[..]), &faults, |_| Duration::ZERO).await;
     };
     let (mut first, mut links) = (vec![0; CHUNK_BYTES], faults.links.subscribe());
     let length = client.peek(&mut first).await?;
     let from = links.borrow().caller(&first[..length], to);
     let socket = TcpSocket::new_v4()?;
     socket.bind((link_address(from, to), 0).into())?;
-    let delay = || faults.links.borrow().delay(from, to);
+    let opened = std::time::Instant::now();
+    let delay = |bytes| faults.links.borrow().hold((from, to), opened, bytes);
     let mut forwarding = std::pin::pin!(forward(client, socket.connect(servers[0]), &faults, delay));
     loop {
         let cut = links.borrow_and_update().cuts.get(&(from, to)).copied().flatten();
@@ -155,7 +156,7 @@ async fn serve(client: TcpStream, servers: Vec<SocketAddr>, faults: Arc<ProxyFau
         tokio::select! {
             biased;
             _ = links.changed() => {}
-            ended = &mut forwarding, if cut.is_none() => return ended,
+            ended = &mut forwarding, if cut != Some(LinkCut::Silent) => return ended,
         }
     }
 }
@@ -164,7 +165,7 @@ async fn forward(
     client: TcpStream,
     connect: impl Future<Output = io::Result<TcpStream>>,
     faults: &ProxyFaults,
-    delay: impl Fn() -> Duration,
+    delay: impl Fn(usize) -> Duration,
 ) -> io::Result<()> {
     let mut loses_responses = faults.loses_responses.subscribe();
     let mut is_losing = *loses_responses.borrow_and_update();
@@ -193,7 +194,7 @@ async fn forward(
                         Some((_, listener)) => pause(&listener).await,
                         None => {}
                     }
-                    requests.send(chunk, delay())?;
+                    requests.send(delay(chunk.len()), chunk)?;
                 }
                 chunk = responses.read() => {
                     let Some(chunk) = chunk? else { continue };
@@ -203,7 +204,7 @@ async fn forward(
                     // The fault may have begun, and even ended, since the first branch last ran.
                     is_losing |= loses_responses.borrow().has_changed();
                     if !is_losing {
-                        responses.send(chunk, delay())?;
+                        responses.send(delay(chunk.len()), chunk)?;
                     }
                 }
             }
@@ -236,7 +237,7 @@ impl ProxyFlow {
         Ok((length > 0).then(|| self.buffer[..length].to_vec()))
     }
 
-    fn send(&self, chunk: Vec<u8>, delay: Duration) -> io::Result<()> {
+    fn send(&self, delay: Duration, chunk: Vec<u8>) -> io::Result<()> {
         self.to.as_ref().map_or(Ok(()), |to| to.try_send((Instant::now() + delay, chunk)).map_err(io::Error::other))
     }
 }
@@ -259,7 +260,7 @@ mod tests {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let (address, (on_read, mut reads)) = (listener.local_addr()?, mpsc::unbounded_channel());
         let (mut client, (accepted, _)) = (TcpStream::connect(address).await?, listener.accept().await?);
-        let delay = move || on_read.send(()).map(|()| Duration::from_secs(3600)).expect("the test is running");
+        let delay = move |_| on_read.send(()).map(|()| Duration::from_secs(3600)).expect("the test is running");
         tokio::spawn(async move { forward(accepted, TcpStream::connect(address), &Default::default(), delay).await });
         for _ in 0..20 {
             client.write_all(b"x").await?;

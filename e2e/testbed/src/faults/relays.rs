@@ -43,6 +43,11 @@ impl PeerRelays {
         self.links.send_modify(|links| links.cuts.extend([((from, to), cut)]));
     }
 
+    /// Makes the open connections to a member carry nothing more, without closing them. New connections work.
+    pub fn stall(&self, to: usize) {
+        self.links.send_modify(|links| links.stalls.extend([(to, std::time::Instant::now())]));
+    }
+
     /// Closes the connections from and to one member, if one is given, and restores all other links.
     pub fn isolate(&self, member: Option<usize>) {
         let pairs = member.into_iter().flat_map(|a| self.proxies.keys().flat_map(move |&b| [(a, b), (b, a)]));

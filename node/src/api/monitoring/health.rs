@@ -117,7 +117,7 @@ async fn why_not_ready(handle: &Handle, limit: Duration) -> Option<String> {
     if let Some(reason) = why_not_live(&status, clock::now().0) {
         return Some(reason);
     }
-    if let Some(reason) = why_no_voter(&status) {
+    if let Some(reason) = why_no_voter(&status).or(status.cut_off) {
         return Some(reason.to_owned());
     }
     if quarantine::applies(&handle.shared) {

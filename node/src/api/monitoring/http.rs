@@ -204,6 +204,8 @@ async fn health(State(api): State<Call<MonitoringApi>>, parameters: Parameters) 
         driver(&api)
     } else if api.handle().status().raft.leader.is_none() {
         Some("RAFT NO LEADER".to_owned())
+    } else if let Some(why) = api.handle().status().cut_off {
+        Some(why.to_owned())
     } else {
         api.handle().linearizable_overview().await.err().map(|error| format!("RANGE ERROR:{error}"))
     };

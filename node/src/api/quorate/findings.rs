@@ -15,6 +15,7 @@ mod order;
 mod reachability;
 mod replica;
 mod space;
+mod strangers;
 #[cfg(test)]
 mod tests;
 
@@ -31,6 +32,7 @@ pub(super) use limits::{DataGrowth, LimitKind};
 pub(super) use member::OwnFacts;
 pub(super) use replica::SeedProgress;
 pub(super) use space::SpaceFacts;
+pub(super) use strangers::StrangerFacts;
 
 const REPLACE: &str = "replace the member: run `quoratectl member remove` and then `quoratectl member add`, or \
                        `kubectl quorate replace` if the operator manages the cluster";
@@ -118,7 +120,7 @@ pub(super) fn of_cluster(facts: SurveyFacts<'_>) -> Vec<ClusterFinding> {
     let mut all = facts.reported();
     all.extend(facts.relayed());
     facts.add_reachability(&mut all);
-    all.extend(facts.clock_skew().into_iter().chain(flood::finding_of(facts.top)));
+    all.extend(facts.clock_skew().into_iter().chain(facts.differing_flags()).chain(flood::finding_of(facts.top)));
     space::prefer_cause(&mut all);
     order::sort(&mut all, facts.has_running_majority());
     let mut seen = BTreeSet::new();

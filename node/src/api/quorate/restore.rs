@@ -42,22 +42,23 @@ impl Call<RestoreApi> {
     async fn admit_restore(&self, metadata: &MetadataMap) -> Result<Arc<Overview>, Status> {
         self.admit(metadata, ForLearner::Refused)?;
         let overview = self.await_feature(Feature::Restore).await?;
+        self.check_voters_started()?;
         if overview.require(Feature::Restore).is_ok() {
             return Ok(overview);
         }
-        self.check_voters_started()?;
         let refused = status::not_all_members_can("a restore", Feature::Restore, overview.cluster_version());
         Err(status::as_unimplemented(refused))
     }
 
-    /// Refuses a restore until every voter has started. A cluster that is bootstrapped again with the same flags gets
+    /// Refuses a restore until every initial voter has started. A cluster that is bootstrapped again with the same flags gets
     /// the same member IDs as before. A voter that has not yet started in the new cluster could therefore join with the
     /// previous cluster's log, and that log would be indistinguishable from the new cluster's log.
     fn check_voters_started(&self) -> Result<(), Status> {
         let raft = &self.handle().status().raft;
         let config = &raft.committed_config.config;
         let mut others = config.members.iter().filter(|(id, _)| **id != raft.id && config.voters.contains(id));
-        match others.find(|(_, info)| info.client_urls.is_empty()) {
+        // A member that was added later has no name until it starts, and an ID of its own.
+        match others.find(|(_, info)| info.client_urls.is_empty() && !info.name.is_empty()) {
             Some((_, info)) => Err(Status::failed_precondition(format!(
                 "restore: member {:?} has never started in this cluster: start it with an empty data directory, or remove it",
                 info.name

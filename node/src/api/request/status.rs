@@ -101,6 +101,11 @@ pub(crate) fn removed() -> Status {
         .not_applied("NOT_SERVING")
 }
 
+/// The refusal of a member whose services have not started.
+pub(crate) fn waiting(why: &str) -> Status {
+    Status::unavailable(format!("etcdserver: {why}")).not_applied("NOT_SERVING")
+}
+
 pub(crate) fn no_space() -> Status {
     Status::resource_exhausted("etcdserver: mvcc: database space exceeded").not_applied("NO_SPACE")
 }

@@ -20,6 +20,7 @@ use quorate_member::{CallError, Member, MemberEffect, MemberInput, OwnSpace, Rea
 use quorate_raft::io::{RaftEvent, ReadMode};
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Record, SnapshotMeta, Time, Token, WriteSeq};
 use quorate_raft::wire::Msg;
+use quorate_state::ClusterVersion;
 use tokio::sync::oneshot;
 
 use crate::engine::shared::Shared;
@@ -34,7 +35,8 @@ const BATCH_INPUTS_MAX: usize = 4096;
 /// The maximum number of requests that are taken from the queue before a peer's response is handled. These requests
 /// arrived without waking the driver. The number is small enough not to delay the response.
 const UNSEEN_MAX: usize = 256;
-/// Interval for closing connections to removed members and collecting the versions of connected members.
+/// Interval for closing connections to removed members, and for collecting the versions of connected members and the
+/// blocked links.
 const SWEEP_EVERY_US: u64 = 500_000;
 /// The interval that replaces `SWEEP_EVERY_US` while a new cluster waits for its first cluster version.
 const FIRST_SWEEPS_US: u64 = 10_000;
@@ -47,6 +49,8 @@ pub(crate) struct Outlets {
     pub shared: Arc<Shared>,
     pub is_activated: bool,
     pub starting_point: StartingPoint,
+    /// The cluster version that the data directory recorded when the process started.
+    pub version_at_start: ClusterVersion,
 }
 
 /// A caller that waits for a response from the driver. The callers of writes wait in [`Shared`] instead, where the
@@ -135,6 +139,7 @@ impl Driver {
 
     fn serve(&mut self) -> anyhow::Result<()> {
         self.out.peers.set_members(self.member.config());
+        self.share_facts();
         while !self.is_over {
             self.take_inputs()?;
             self.tick()?;
@@ -144,11 +149,17 @@ impl Driver {
                 self.swept = now;
                 self.out.peers.forget_removed_members(now, self.member.config());
                 self.step(now, MemberInput::Versions(self.out.peers.versions()))?;
+                self.step(now, MemberInput::BlockedLinks(self.out.peers.check_links(now)))?;
+                self.share_facts();
             }
             self.submit(now)?;
             self.publish_if_due(now);
         }
         Ok(())
+    }
+
+    fn share_facts(&self) {
+        self.out.peers.set_facts(self.member.admission_facts(self.out.version_at_start));
     }
 
     /// Waits for input and handles everything that has arrived. The clock is read again for each input, so that an
@@ -415,7 +426,8 @@ impl Driver {
 
     /// Halts this member if a call on the peer port proves that its history is not the cluster's.
     fn on_call(&self, call: &PeerCall, caller_urls: Vec<String>) -> anyhow::Result<()> {
-        let Some(objection) = self.out.starting_point.objection(self.member.node(), call) else { return Ok(()) };
+        let (node, applied) = (self.member.node(), self.out.shared.state.overview());
+        let Some(objection) = self.out.starting_point.objection(node, applied.catalog(), call) else { return Ok(()) };
         let why = format!("member {} at {} {objection}", call.caller, caller_urls.join(","));
         Err(self.halt(HaltRecord { why, witness_urls: caller_urls }))
     }
@@ -433,9 +445,6 @@ impl Driver {
             RaftEvent::BecameFollower { .. } => self.out.peers.stop_snapshots(),
             RaftEvent::ConfigActive { config, .. } => self.out.peers.set_members(config),
             RaftEvent::ConfigCommitted { at, config } => self.out.peers.set_committed(*at, Arc::new(config.clone())),
-            // Disconnect the clients, so that they switch to another member instead of waiting here until the process
-            // is stopped.
-            RaftEvent::Removed { .. } => drop(self.out.shared.leaving.send_replace(true)),
             RaftEvent::Reverted { held, last_index } => {
                 return Err(self.halt(HaltRecord::new(format!(
                     "its log, which ends at index {last_index}, lacks the entry that it acknowledged at index {held}: its disk \
@@ -445,7 +454,13 @@ impl Driver {
             _ => {}
         }
         self.counts.note(now, event);
+        self.share_facts();
         self.publish(now);
+        // Disconnect the clients, so that they switch to another member instead of waiting here until the process is
+        // stopped.
+        if matches!(event, RaftEvent::Removed { .. }) {
+            self.out.shared.leaving.send_replace(true);
+        }
         Ok(())
     }
 }

@@ -9,6 +9,7 @@ use quorate_raft::types::Time;
 
 use super::Driver;
 use crate::engine::status::NodeStatus;
+use crate::transport::REMOVED;
 
 /// How often the status is published while the member is busy.
 const STATUS_EVERY_US: u64 = 20_000;
@@ -106,8 +107,8 @@ fn log_event(event: &RaftEvent) {
         RaftEvent::Removed { at } => {
             tracing::warn!(
                 ?at,
-                "this member was removed; it no longer serves requests and is waiting to be stopped. To add it again, move its \
-                 whole data directory aside first"
+                "{REMOVED}: this member was removed; it no longer serves requests and is waiting to be stopped. To add it \
+                 again, move its whole data directory aside first"
             );
         }
         RaftEvent::TransferStarted { to } => tracing::info!(%to, "handing leadership over"),
@@ -141,10 +142,12 @@ impl Driver {
         counts.lags.observe(now, &raft);
         let (leader, slow) = (raft.leader.map(|leader| (leader, raft.term)), self.member.slow_mark());
         counts.log_delays(now, raft.is_stalled, slow);
+        let cut_off = self.member.why_cut_off(now);
         self.out.shared.status.store(Arc::new(NodeStatus {
             raft,
             delays: self.member.delays(),
             slow,
+            cut_off,
             at_us: now.0,
             leader_changes: counts.leader_changes,
             monitored: Monitored::of(&counts.elections, &counts.lags),
@@ -155,7 +158,7 @@ impl Driver {
             batch_sizes: self.member.batch_sizes(),
             inputs: counts.inputs,
         }));
-        self.out.shared.leader.update(now, leader);
+        self.out.shared.leader.update(now, leader, cut_off.is_some());
         let is_resting = self.member.is_resting();
         self.out.shared.resting.send_if_modified(|was| std::mem::replace(was, is_resting) != is_resting);
     }

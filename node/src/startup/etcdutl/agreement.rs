@@ -14,6 +14,7 @@ use quorate_process::locked;
 use quorate_raft::types::MemberId;
 use quorate_state::history::FIRST_INCARNATION;
 
+use crate::api::WaitReason;
 use crate::config::args::Args;
 use crate::config::urls::share_an_address;
 use crate::startup::{bootstrap, remedies};
@@ -44,6 +45,7 @@ pub(super) struct RestoreProposer<'a> {
     pub others: Vec<Vec<String>>,
     pub subject: RestoreSubject,
     pub acceptor: &'a Mutex<RestoreAcceptor>,
+    pub reason: &'a WaitReason,
 }
 
 fn fresh_identity() -> Result<RestoreIdentity> {
@@ -200,6 +202,7 @@ impl RestoreWait {
                  snapshot, restore the same snapshot on each member, and give all of them the same --initial-cluster. To \
                  restore this member alone, stop the others and start it with --force-new-cluster{repair}"
             );
+            proposer.reason.wait(&format!("the restore waits for other members: {reasons}"));
             self.last_logged = reasons;
         }
         tokio::time::sleep(Duration::from_millis(crate::random()? % PAUSE_MS_MAX)).await;

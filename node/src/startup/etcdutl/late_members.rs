@@ -14,9 +14,13 @@ use quorate_state::RestoreStamp;
 use crate::api;
 use crate::config::urls::share_an_address;
 use crate::engine::handle::Handle;
+use crate::engine::journal::unix_us;
 use crate::transport::{Local, RestoreCall};
 
 const ADD_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long after the restore a member that has restored the same snapshot is added. A later one may be a rehearsal,
+/// whose end would cost the cluster its quorum.
+const OFFER_US: u64 = 3_600_000_000;
 
 /// What this member has restored. The file has one line of five hexadecimal numbers and a checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,6 +75,7 @@ async fn answer(
     match committed.config.members.iter().find(|(_, info)| share_an_address(&info.peer_urls, &call.caller_urls)) {
         Some((id, _)) if has_run(*id) => RestoreReply::AlreadyRan(identity),
         Some(_) => RestoreReply::Added,
+        None if unix_us().abs_diff(identity.stamp.unix_us) > OFFER_US => RestoreReply::NotRestored,
         None => {
             let urls = call.caller_urls.join(",");
             // The caller asks again, so an attempt that takes longer than it waits is of no use.

@@ -21,6 +21,7 @@ use tokio::net::TcpListener;
 use tokio::task::spawn_blocking;
 
 use super::{bootstrap, restore};
+use crate::api::WaitReason;
 use crate::config::args::Args;
 use crate::config::urls::{parse_cluster, share_an_address};
 use crate::recovery::seed::{SeedMember, SeedState};
@@ -39,7 +40,9 @@ pub(super) async fn restore(
     output: EtcdutlOutput,
     tls: &ListenerGroup,
     sockets: &[TcpListener],
+    reason: &WaitReason,
 ) -> Result<()> {
+    reason.wait("it is restoring the snapshot in its data directory");
     let context = format!("cannot restore {}", output.database.display());
     let (own, config) = initial_members(args, output.members.as_ref()).context(context.clone())?;
     let read = move || {
@@ -59,9 +62,11 @@ pub(super) async fn restore(
     } else {
         config.members.iter().filter(|(id, _)| **id != own).map(|(_, info)| info.peer_urls.clone()).collect()
     };
-    let proposer = RestoreProposer { args, tls, own, is_alone, others, subject, acceptor: &acceptor };
+    let proposer = RestoreProposer { args, tls, own, is_alone, others, subject, acceptor: &acceptor, reason };
     let restoring = async {
-        let Agreed::Restore(identity) = proposer.run().await? else { return join(args, tls, &proposer.others).await };
+        let Agreed::Restore(identity) = proposer.run().await? else {
+            return join(args, tls, &proposer.others, reason).await;
+        };
         let (args, member) =
             (args.clone(), SeedMember { cluster_id: identity.cluster_id, id: own, config: config.clone() });
         let install = move || {
@@ -131,9 +136,9 @@ fn setup_digest(args: &Args, config: &Membership) -> u64 {
 }
 
 /// Replaces the output of etcdutl with an empty log. The leader then sends the state.
-async fn join(args: &Args, tls: &ListenerGroup, others: &[Vec<String>]) -> Result<()> {
+async fn join(args: &Args, tls: &ListenerGroup, others: &[Vec<String>], reason: &WaitReason) -> Result<()> {
     let args = &Args { join_urls: others.concat(), ..args.clone() };
-    let (identity, _) = bootstrap::join(args, tls, &tokio::sync::watch::Sender::default()).await?;
+    let (identity, _) = bootstrap::join(args, tls, reason).await?;
     let options = args.log_options(crate::random()?);
     swap::replace(&args.dir(), |staging| {
         restore::note_force(args, staging)?;

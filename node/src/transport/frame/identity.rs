@@ -21,6 +21,8 @@ pub enum IdentityMessage {
     NonceRequest { generation: u64 },
     /// The requested nonce, or `None` if the caller has no record of that process start.
     NonceResponse { nonce: Option<u64> },
+    /// The dataset ID of a caller that another cluster has refused. It needs version 0.7.
+    Dataset { id: u64 },
 }
 
 pub(super) fn put_message(message: &IdentityMessage, out: &mut BytesMut) {
@@ -40,6 +42,10 @@ pub(super) fn put_message(message: &IdentityMessage, out: &mut BytesMut) {
             out.put_u8(2);
             nonce.iter().for_each(|nonce| out.put_u64_le(*nonce));
         }
+        IdentityMessage::Dataset { id } => {
+            out.put_u8(3);
+            out.put_u64_le(*id);
+        }
     }
 }
 
@@ -56,6 +62,7 @@ pub(super) fn message(body: &mut Bytes) -> Result<IdentityMessage, PeerFrameErro
         }
         1 => IdentityMessage::NonceRequest { generation: u64_of(body)? },
         2 => IdentityMessage::NonceResponse { nonce: body.has_remaining().then(|| u64_of(body)).transpose()? },
+        3 => IdentityMessage::Dataset { id: u64_of(body)? },
         other => return Err(PeerFrameError::Kind(other)),
     })
 }

@@ -79,6 +79,7 @@ pub(super) fn put_message(message: &PeerMessage, out: &mut BytesMut) {
             out.put_u64_le(sent.0);
             out.put_u8(u8::from(*is_busy));
         }
+        PeerMessage::EntriesBlocked => out.put_u8(72),
         PeerMessage::ProbeAnswer { sent, report } => {
             out.put_u8(71);
             out.put_u64_le(sent.0);
@@ -125,6 +126,7 @@ pub(super) fn message(kind: u8, body: &mut Bytes) -> Result<PeerMessage, PeerFra
             PeerMessage::SealedIndexes(indexes.collect::<Result<_, PeerFrameError>>()?)
         }
         70 => PeerMessage::Probe { sent: Time(u64_of(body)?), is_busy: u8_of(body)? != 0 },
+        72 => PeerMessage::EntriesBlocked,
         71 => PeerMessage::ProbeAnswer { sent: Time(u64_of(body)?), report: delay_report(body)? },
         other => return Err(PeerFrameError::Kind(other)),
     })

@@ -9,6 +9,7 @@ mod handshake;
 mod hold;
 mod identity;
 mod lease;
+mod link;
 mod member;
 mod membership;
 mod restore;
@@ -35,6 +36,7 @@ use handshake::PROTOCOL;
 pub use handshake::{ConnectionPurpose, Hello};
 pub use identity::IdentityMessage;
 pub use lease::{LeaseAnswer, LeaseRequest};
+pub use link::LinkMessage;
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) use samples::samples;
 
@@ -55,6 +57,7 @@ pub enum Frame {
         refusal: Option<Refused>,
     },
     Identity(IdentityMessage),
+    Link(LinkMessage),
     Msgs(Vec<Msg>),
     Peer(PeerMessage),
     EntriesRequest {
@@ -215,6 +218,10 @@ impl Frame {
                 out.put_u8(45);
                 identity::put_message(message, out);
             }
+            Frame::Link(message) => {
+                out.put_u8(46);
+                link::put_message(*message, out);
+            }
             Frame::Msgs(msgs) => {
                 out.put_u8(3);
                 msgs.iter().for_each(|msg| codec::encode(msg, out));
@@ -366,6 +373,7 @@ impl Frame {
                 Frame::RegisterReply { number, reply: Reply::decode(std::mem::take(&mut body))? }
             }
             45 => Frame::Identity(identity::message(&mut body)?),
+            46 => Frame::Link(link::message(&mut body)?),
             40 => Frame::HoldSent { number: u64_of(&mut body)?, update: hold::update(&mut body)? },
             41 => Frame::HoldReceived { number: u64_of(&mut body)? },
             60 => Frame::LoadRequest {

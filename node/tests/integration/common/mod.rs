@@ -14,6 +14,8 @@ use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
+use quorate_proto::quorate::v1::diagnostics_client::DiagnosticsClient;
+use quorate_proto::quorate::v1::{ClusterFinding, DiagnoseRequest};
 use quorate_testbed::{LOOPBACK, MemberPorts, TestbedMember, initial_cluster};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -137,6 +139,23 @@ impl Member {
     /// Whether the member refuses connections.
     pub fn refuses_clients(&self) -> bool {
         std::net::TcpStream::connect(("127.0.0.1", self.ports.client)).is_err()
+    }
+
+    /// Returns the text with which `/readyz` says that the member is not ready.
+    pub fn why_not_ready(&self) -> Option<String> {
+        http(self.client_address(), "/readyz").filter(|(code, _)| *code == 503).map(|(_, why)| why)
+    }
+
+    /// Returns the findings of the member's diagnosis, or none if it does not answer.
+    pub async fn findings(&self) -> Vec<ClusterFinding> {
+        let diagnosis = DiagnosticsClient::new(self.client_channel()).diagnose(DiagnoseRequest::default()).await;
+        diagnosis.map(|found| found.into_inner().findings).unwrap_or_default()
+    }
+
+    /// Waits until the member's first finding has this reason.
+    pub async fn await_first_finding(&self, reason: &str) -> ClusterFinding {
+        until(reason, || async { self.findings().await.into_iter().next().filter(|found| found.reason == reason) })
+            .await
     }
 
     /// Counts the member's local keys with the prefix "k", using a serializable read.

@@ -11,9 +11,10 @@ use quorate_state::{LEASES_MAX, SESSIONS_MAX};
 
 use crate::api::middleware::quarantine;
 use crate::api::quorate::admin::AdminApi;
-use crate::api::quorate::findings::{DiskFacts, LimitKind, OwnFacts, SpaceFacts};
+use crate::api::quorate::findings::{DiskFacts, LimitKind, OwnFacts, SpaceFacts, StrangerFacts};
 use crate::api::request::Call;
 use crate::features::transactions::unix_ms;
+use crate::system::clock;
 use crate::system::port::PortKind;
 
 impl Call<AdminApi> {
@@ -46,6 +47,11 @@ impl Call<AdminApi> {
                 oversized_quota: handle.memory().why_quota_is_too_large(),
             },
             disk: self.disk_facts(&status),
+            strangers: StrangerFacts {
+                sightings: handle.traffic().sightings.lasting(clock::now()),
+                config: (*node.raft.newest_config.config).clone(),
+                is_unused: node.raft.last_index == 0,
+            },
             status,
             certificates: self.tls.certificate_facts(stored.map_or(&[], |info| &info.peer_urls)),
             limits: self.limits_in_use(),

@@ -60,6 +60,7 @@ impl DiagnosticsApi {
         let (handle, facts) = (self.admin.handle(), self.admin.own_facts());
         let (status, config) = (&facts.status, handle.status().raft.newest_config.config.clone());
         let peers = config.members.keys().filter(|id| id.0 != status.member_id);
+        let flags = self.admin.options().common_flags.iter();
         let mut state = MemberState {
             id: status.member_id,
             name: status.name.clone(),
@@ -82,6 +83,7 @@ impl DiagnosticsApi {
                 .map(|&(kind, used, limit)| LimitUse { name: kind.name(), used, limit })
                 .collect(),
             certificate_expiry_ms: facts.certificates.earliest_expiry_ms(),
+            common_flags: flags.map(|(flag, value)| ((*flag).to_owned(), value.clone())).collect(),
             ..MemberState::default()
         };
         state.relayed_findings.clone_from(&locked(&self.admin.history).of_peers);
@@ -112,6 +114,7 @@ impl DiagnosticsApi {
         for member in &mut members {
             member.findings.clear();
             member.relayed_findings.clear();
+            member.common_flags.clear();
         }
         members.sort_by(|one, other| one.name.cmp(&other.name));
         Diagnosis {

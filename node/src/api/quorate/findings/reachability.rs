@@ -12,7 +12,7 @@ use quorate_units::counted;
 
 use super::{FindingRemedy, REPLACE, SurveyFacts, disk, finding, waiting};
 use crate::features::load::OLDER_RELEASE;
-use crate::transport::{CANNOT_START, PEER_SILENT_MS_MAX};
+use crate::transport::{CANNOT_START, LOSES_DATA, ONE_SIDED_TLS, PEER_SILENT_MS_MAX, is_other_cluster_refusal};
 
 /// Members reconnect within this time after a restart.
 const RECONNECT_MS: u64 = 3_000;
@@ -71,11 +71,17 @@ impl BrokenLink<'_> {
 
     fn reason_and_remedy(&self) -> (Reason, FindingRemedy) {
         match self.cause() {
+            Failure::Tls if self.contact.error.contains(ONE_SIDED_TLS) => (
+                Reason::PeerTlsFailed,
+                "give the member without TLS its peer certificate flags. If you are enabling TLS for the first time, \
+                 restart the members that have it with --peer-tls-mode preferred, which admits peers without a \
+                 certificate: see docs/operate/tls.md#enable-peer-tls-without-kubernetes".into(),
+            ),
             Failure::Tls => (
                 Reason::PeerTlsFailed,
-                "correct the peer certificates: each must be current, name the host of its member's peer URL, and come \
-                 from a CA in every member's --peer-trusted-ca-file. The members reload their files \
-                 without a restart".into(),
+                "correct the peer certificates: each must be current, name the host of its member's peer URL, allow both \
+                 serverAuth and clientAuth, and come from a CA in every member's --peer-trusted-ca-file. The members \
+                 reload their files without a restart".into(),
             ),
             Failure::Rejected => (
                 Reason::PeerRejected,
@@ -89,6 +95,11 @@ impl BrokenLink<'_> {
                 Reason::LinkDown,
                 waiting("wait ten seconds, because one of them may be starting or overloaded, and stop no member. \
                      If this lasts, check the network between them"),
+            ),
+            _ if self.contact.error.contains(LOSES_DATA) => (
+                Reason::LinkDown,
+                "repair the network between these members: check the MTU along the path, and any proxy. Stop no member \
+                 until then".into(),
             ),
             Failure::None | Failure::NoResponse | Failure::ConnectionFailed => (
                 Reason::LinkDown,
@@ -150,7 +161,7 @@ impl<'a> SurveyFacts<'a> {
             Failure::Tls => true,
             _ if own.error.contains(CANNOT_START) => false,
             // A new member's predecessor may still be exiting.
-            Failure::Rejected => self.has_joined(member),
+            Failure::Rejected => self.has_joined(member) || is_other_cluster_refusal(&own.error),
             _ => false,
         })
     }
@@ -294,7 +305,8 @@ impl<'a> SurveyFacts<'a> {
         let (links, outage) = (self.broken_links(), self.no_quorum(reported));
         for member in self.members {
             let (name, is_missing) = (&member.name, !["", OLDER_RELEASE].contains(&member.error.as_str()));
-            if is_missing || links.iter().any(|link| link.touches(name)) {
+            let is_refused = reported.iter().any(|found| found.member == *name && found.reason == Reason::PeerRejected);
+            if is_missing || is_refused || links.iter().any(|link| link.touches(name)) {
                 let is_effect = |reason: &str| {
                     CauseRank::of(reason) == CauseRank::Effect
                         || matches!(Reason::parse(reason), Some(Reason::MemberDown | Reason::MemberJoining))
@@ -308,7 +320,7 @@ impl<'a> SurveyFacts<'a> {
                 {
                     remedy_for_absence(member.uptime_ms, false).set_in(found);
                 }
-            } else if !links.iter().any(|link| link.to.id == member.id) {
+            } else if !is_refused && !links.iter().any(|link| link.to.id == member.id) {
                 let mut absence = self.absence(member, outage.is_none());
                 let cause = self.contacts_with(member).find_map(|one| disk::of_absent(name, one, outage.is_none()));
                 // The process at the address of a new member may still be its predecessor.
