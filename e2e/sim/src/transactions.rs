@@ -499,7 +499,9 @@ impl Federation {
         request: FederationRequest,
     ) -> Result<(), SimViolation> {
         let world = &self.clusters[to].world;
-        let up = world.up();
+        let mut up = world.up();
+        // A removed member that has not been told keeps running without a leader, which is a fault for its callers.
+        up.retain(|id| self.has_faults || target.is_some() || world.config().contains(*id));
         let leader = world.leader().filter(|leader| up.contains(leader) && self.rng.chance(700));
         let target = target.or(leader).or_else(|| self.rng.pick(&up).copied()).filter(|one| up.contains(one));
         let Some(target) = target else { return Ok(()) };
