@@ -97,6 +97,8 @@ enum Fault {
     Storm,
     Isolate,
     OneWay,
+    /// Loses the entries and forwarded writes of a member, on some or all of its links, but no other messages.
+    Blocked,
     Split,
     Bridge,
     Chain,
@@ -166,7 +168,7 @@ enum Fault {
 }
 
 /// The fault classes. A run over many seeds must trigger each class at least once.
-pub const CLASSES: [&str; 108] = [
+pub const CLASSES: [&str; 109] = [
     "lost messages",
     "duplicated messages",
     "reordered messages",
@@ -184,6 +186,7 @@ pub const CLASSES: [&str; 108] = [
     "replay of a snapshot",
     "isolated member",
     "one-way cut",
+    "blocked links",
     "split",
     "bridge",
     "chain",
@@ -284,6 +287,7 @@ fn weights(profile: Profile) -> Vec<(Fault, u64)> {
         (Storm, 4),
         (Isolate, 3),
         (OneWay, 3),
+        (Blocked, 2),
         (Split, 3),
         (Bridge, 2),
         (Chain, 1),
@@ -516,6 +520,16 @@ impl Faults {
                 if let Some(peer) = rng.pick(&ids) {
                     world.count("one-way cut");
                     world.net.cut(target, *peer);
+                }
+            }
+            Fault::Blocked => {
+                world.count("blocked links");
+                let (is_total, is_mutual) = (rng.chance(500), rng.chance(500));
+                for peer in ids.iter().filter(|peer| **peer != target && (is_total || rng.chance(500))) {
+                    world.net.block(target, *peer, world.now);
+                    if is_mutual {
+                        world.net.block(*peer, target, world.now);
+                    }
                 }
             }
             Fault::Split => {

@@ -54,6 +54,7 @@ impl World {
         let own = OwnSpace { is_disk_low: space.is_low, is_log_large, sizing, ..OwnSpace::default() };
         self.input(id, MemberInput::Space(own))?;
         self.input(id, MemberInput::Versions(versions))?;
+        self.input(id, MemberInput::BlockedLinks(self.net.noticed_blocks(id, now)))?;
         self.check_lease_expiry(id)
     }
 

@@ -17,6 +17,7 @@
 //! never occurred. `--transactions` and `--switchovers` use that scenario for every seed.
 //! `--ledger FILE` records totals; only runs of the same code can be added up.
 
+pub mod blocked_links;
 mod bounds;
 mod checkpoints;
 mod clients;

@@ -1,6 +1,6 @@
 //! The simulated network, which delays, drops, duplicates and corrupts messages on each directed link.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use quorate_raft::frame::{self, HEADER_BYTES};
@@ -9,6 +9,7 @@ use quorate_raft::wire::{self, Msg};
 
 use crate::rng::Rng;
 
+const BLOCK_NOTICED_US: u64 = 300_000;
 /// On average, one message in this many is saved for replay.
 const REMEMBER_EVERY: u64 = 16;
 /// Maximum number of saved messages.
@@ -23,6 +24,7 @@ const FRAME_BYTES_MAX: usize = 8 << 20;
 #[derive(Clone, Copy, Debug, Default)]
 struct Link {
     cut: bool,
+    blocked_since: Option<u64>,
     /// The link alternates between up and down at this interval. 0 disables flapping.
     flap_us: u64,
 }
@@ -142,6 +144,26 @@ impl Net {
 
     pub fn cut(&mut self, from: MemberId, to: MemberId) {
         self.links.entry((from, to)).or_default().cut = true;
+    }
+
+    /// Makes a link lose entries and forwarded writes, but no other messages.
+    pub fn block(&mut self, from: MemberId, to: MemberId, now: u64) {
+        self.links.entry((from, to)).or_default().blocked_since.get_or_insert(now);
+    }
+
+    pub fn is_blocked(&self, from: MemberId, to: MemberId) -> bool {
+        self.links.get(&(from, to)).is_some_and(|link| link.blocked_since.is_some())
+    }
+
+    /// Returns the blocked links that a member's transport has noticed. It is faster than the real one, so that short
+    /// faults reach the member's reaction too.
+    pub fn noticed_blocks(&self, from: MemberId, now: u64) -> BTreeSet<MemberId> {
+        let is_noticed = |link: &Link| link.blocked_since.is_some_and(|since| now - since >= BLOCK_NOTICED_US);
+        self.links
+            .iter()
+            .filter(|((sender, _), link)| *sender == from && is_noticed(link))
+            .map(|((_, to), _)| *to)
+            .collect()
     }
 
     pub fn mend(&mut self, from: MemberId, to: MemberId) {

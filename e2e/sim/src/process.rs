@@ -403,6 +403,7 @@ impl World {
         }
         for delay in self.net.deliveries(from, to, self.now) {
             let arrival = match append_bytes(&msg) {
+                Some(_) if self.net.is_blocked(from, to) => continue,
                 Some(bytes) => self.net.carry((from, to), bytes, self.now, delay),
                 None => Some(self.now + delay),
             };
@@ -428,6 +429,9 @@ impl World {
             _ => "other words between members",
         };
         self.count(kind);
+        if matches!(message, PeerMessage::Forward { .. }) && self.net.is_blocked(from, to) {
+            return;
+        }
         let is_cut = self.net.is_cut(from, to, self.now);
         match self.net.deliveries(from, to, self.now).first() {
             Some(delay) => self.at(self.now + delay, WorldEvent::Peer { from, to, boot, message }),

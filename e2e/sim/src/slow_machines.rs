@@ -128,7 +128,7 @@ impl World {
         Ok(())
     }
 
-    fn highest_term(&self) -> u64 {
+    pub(crate) fn highest_term(&self) -> u64 {
         self.members
             .values()
             .filter_map(|member| Some(member.process.as_ref()?.member.node().term()))

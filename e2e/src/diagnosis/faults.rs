@@ -34,6 +34,7 @@ pub enum Injection {
     Down,
     LostMajority,
     CutLink,
+    LostLargePackets,
     WrongCertificate,
     ExpiringCertificate,
     NewAddress,
@@ -44,7 +45,7 @@ pub enum Injection {
 use Injection::*;
 
 /// The faults with many variants are listed twice.
-pub const INJECTIONS: [Injection; 19] = [
+pub const INJECTIONS: [Injection; 20] = [
     Down,
     CutLink,
     WrongCertificate,
@@ -64,6 +65,7 @@ pub const INJECTIONS: [Injection; 19] = [
     DamagedFile,
     FailingDisk,
     FailingDisk,
+    LostLargePackets,
 ];
 
 fn needs_peer_tls(injections: &[Injection]) -> bool {
@@ -81,6 +83,8 @@ pub fn choose(first: Injection, rng: &mut fastrand::Rng) -> Vec<Injection> {
     let is_about_files = |one: &Injection| matches!(one, DamagedFile | FailingDisk);
     let is_apart = |one: &Injection| matches!(one, FullStore | NoSpaceAlarm | CorruptAlarm | Down | ShiftedClock);
     let is_possible = is_possible && (!pair.iter().any(is_about_files) || pair.iter().any(is_apart));
+    // Only a large write shows that large packets are lost, and another fault could prevent it.
+    let is_possible = is_possible && !pair.contains(&LostLargePackets);
     if rng.bool() && is_possible { pair } else { vec![first] }
 }
 
@@ -89,11 +93,12 @@ pub fn setup_for(injections: &[Injection], rng: &mut fastrand::Rng) -> Diagnosis
     // One member must remain to be asked, and the members that keep their disks and addresses must be a majority.
     let needs_five =
         (has(LostMajority) && [Down, LostDisk, CutLink].into_iter().any(has)) || (has(LostDisk) && has(NewAddress));
+    let needs_relay = has(CutLink) || has(LostLargePackets);
     DiagnosisSetup {
         size: if rng.u8(..6) == 0 || needs_five { 5 } else { 3 },
-        has_peer_tls: needs_peer_tls(injections) || (rng.u8(..3) == 0 && !has(CutLink)),
+        has_peer_tls: needs_peer_tls(injections) || (rng.u8(..3) == 0 && !needs_relay),
         has_login: rng.u8(..3) == 0,
-        has_relay: rng.u8(..6) == 0 || has(CutLink),
+        has_relay: rng.u8(..6) == 0 || needs_relay,
         has_small_quota: has(FullStore),
         has_shifted_clocks: has(ShiftedClock),
     }
@@ -127,6 +132,7 @@ impl DiagnosisRun {
                 KnownFault::DiskLost(at)
             }
             CutLink => self.cut(victim()?, victim()?),
+            LostLargePackets => self.lose_large_packets(victim()?, victim()?).await?,
             WrongCertificate => KnownFault::WrongCertificate(
                 self.spoil_chain(victim()?, [ChainFlaw::OtherMachine, ChainFlaw::OtherCa])?,
             ),
@@ -185,6 +191,17 @@ impl DiagnosisRun {
             self.rig.relays.set_cut(to, from, cut);
         }
         KnownFault::Link(from, to)
+    }
+
+    /// Lets a large write meet a link that carries only small packets, as an entry or as a forwarded write.
+    async fn lose_large_packets(&mut self, from: usize, to: usize) -> Result<KnownFault> {
+        let leader = if self.pick(["entry", "forwarded write"]) == "entry" { from } else { to };
+        poll::until("the transfer", HEALTH_LIMIT, POLL, async || self.command(&format!("move-leader m{leader}")).await)
+            .await?;
+        self.rig.relays.set_cut(from, to, Some(LinkCut::LargeData));
+        // The write may fail.
+        let _ = self.put(from, format!("{BALLAST}large").into(), vec![0; 8 << 10].into()).await;
+        Ok(KnownFault::Link(from, to))
     }
 
     fn spoil_chain(&mut self, at: usize, flaws: [ChainFlaw; 2]) -> Result<usize> {

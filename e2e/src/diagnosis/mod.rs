@@ -79,8 +79,9 @@ async fn run_seed(node: &Path, seed: u64, latencies: &RefCell<Vec<Duration>>) ->
     let turn = usize::try_from(seed)? % (INJECTIONS.len() + EPISODES.len());
     let injections = INJECTIONS.get(turn).map(|first| faults::choose(*first, &mut rng)).unwrap_or_default();
     let episode = turn.checked_sub(INJECTIONS.len()).map(|at| EPISODES[at]);
-    // A change of distance needs the same relay as a cut.
-    let needs = if episode == Some(PlannedEpisode::NewDistance) { &[Injection::CutLink][..] } else { &injections[..] };
+    // These episodes need the same relay as a cut.
+    let needs_relay = matches!(episode, Some(PlannedEpisode::NewDistance | PlannedEpisode::StalledConnections));
+    let needs = if needs_relay { &[Injection::CutLink][..] } else { &injections[..] };
     let setup = faults::setup_for(needs, &mut rng);
     let mut run = DiagnosisRun::new(node, setup, rng).await?;
     let subject = episode.map_or_else(|| format!("{injections:?}"), |episode| format!("{episode:?}"));

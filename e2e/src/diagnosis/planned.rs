@@ -15,11 +15,14 @@ pub enum PlannedEpisode {
     Replacement,
     LeaderTransfer,
     NewDistance,
+    /// Not planned, but the members must end it without a repair.
+    StalledConnections,
 }
 
 use PlannedEpisode::*;
 
-pub const EPISODES: [PlannedEpisode; 5] = [StaggeredStart, RollingRestart, Replacement, LeaderTransfer, NewDistance];
+pub const EPISODES: [PlannedEpisode; 6] =
+    [StaggeredStart, RollingRestart, Replacement, LeaderTransfer, NewDistance, StalledConnections];
 
 impl DiagnosisRun {
     pub async fn perform(&mut self, episode: PlannedEpisode) -> Result<()> {
@@ -55,6 +58,13 @@ impl DiagnosisRun {
                 self.note(&format!("delay the links of m{at} by {delay_ms} ms"));
                 self.rig.relays.set_delay(at, Duration::from_millis(delay_ms));
                 self.watch(20..25).await?;
+            }
+            StalledConnections => {
+                for at in order.take(self.rng.usize(1..=size)) {
+                    self.note(&format!("stall the connections to m{at}"));
+                    self.rig.relays.stall(at);
+                }
+                self.watch(10..15).await?;
             }
         }
         self.await_health(PrintedStatus::check_no_repair).await

@@ -1,9 +1,11 @@
 //! Explores the life of a member with real processes, whose flags do not change when their data does.
 //!
-//! A run grows a cluster of three, and then damages a member's data directory twice. Restarts, pauses and partitions
-//! come before and after the damage. Throughout, a supervisor restarts every process that exits, and [`oracle`] uses
-//! every member. The explorer repairs the cluster only by running the commands that the member prints.
+//! A run grows a cluster of three, with the mistakes of a [`first_start`], and then damages a member's data directory
+//! twice. Restarts, pauses and partitions come before and after the damage. Throughout, a supervisor restarts every
+//! process that exits, and [`oracle`] uses every member. The explorer repairs the cluster only by running the commands
+//! that the member prints.
 
+mod first_start;
 mod flags;
 mod oracle;
 
@@ -30,6 +32,7 @@ const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 const DETECTION_LIMIT: Duration = Duration::from_secs(10);
 const REPLACE: &str = "`quoratectl member remove";
 const UPDATE: &str = "`quoratectl member update";
+const TWO_CLUSTERS: &str = "DifferentClusters: ";
 
 #[derive(Args, Debug)]
 pub struct LivesArgs {
@@ -53,8 +56,10 @@ pub async fn run(args: LivesArgs) -> Result<()> {
             ExplorerRig::new(&node, MEMBERS, PeerRouting::RelayedInNetwork(u8::try_from(1 + seed % 250)?)).await?;
         let history = vec![format!("seed {seed} with the flags of {style:?}")];
         let mut explorer = LifeExplorer {
+            node: node.clone(),
             rig,
             style,
+            has_moved: [false; MEMBERS],
             is_seed_replaced: false,
             has_grown: false,
             copies: Default::default(),
@@ -77,8 +82,10 @@ pub async fn run(args: LivesArgs) -> Result<()> {
 }
 
 struct LifeExplorer {
+    node: PathBuf,
     rig: ExplorerRig,
     style: FlagStyle,
+    has_moved: [bool; MEMBERS],
     /// Whether the operator has replaced its first member, whose successor joins like any other.
     is_seed_replaced: bool,
     has_grown: bool,
@@ -152,10 +159,15 @@ impl LifeExplorer {
 
     async fn grow(&mut self) -> Result<()> {
         if self.style == FlagStyle::Static {
-            (0..MEMBERS).try_for_each(|at| self.start(at))?;
+            self.start_initial_members().await?;
         } else {
+            let retired = if self.rng.u8(..4) == 0 { Some(self.retire_cluster().await?) } else { None };
             self.start(0)?;
             self.activate().await?;
+            if let Some(retired) = retired {
+                self.settle(1).await?;
+                self.call_from(retired).await?;
+            }
             for at in 1..MEMBERS {
                 self.settle(at).await?;
                 self.copy(0)?;
@@ -220,6 +232,7 @@ impl LifeExplorer {
         self.settle(MEMBERS).await?;
         let since = self.rig.members[at].log_bytes();
         self.rig.change_address(at).await?;
+        self.has_moved[at] = true;
         self.start(at)?;
         let end = Instant::now() + SETTLE_LIMIT;
         while !self.rig.members[at].log_since(since).contains(UPDATE) {
@@ -240,7 +253,7 @@ impl LifeExplorer {
         self.rig.replace_directory(at, copy.as_deref())?;
         if copy.is_none() && self.rng.u8(..4) == 0 {
             // No member can know that it had a predecessor while the peers are out of reach. It must halt once they
-            // return.
+            // return, or report them if its flags have made it another cluster.
             self.history.push(format!("start m{at} out of reach"));
             self.rig.relays.isolate(Some(at));
             self.oracle.excused = Some(at);
@@ -250,9 +263,19 @@ impl LifeExplorer {
         } else {
             self.restart_loop(at).await?;
         }
-        self.await_verdict(at, DETECTION_LIMIT).await?;
-        self.oracle.excused = None;
+        self.await_verdict(at, if self.oracle.excused.is_some() { SETTLE_LIMIT } else { DETECTION_LIMIT }).await?;
+        if !self.is_separate_cluster(at) {
+            self.oracle.excused = None;
+        }
         Ok(vec![at])
+    }
+
+    /// Whether a member has founded a cluster of its own while it was out of reach, and has reported that. Its peers
+    /// cannot halt it, because its flags are not those that founded their cluster.
+    fn is_separate_cluster(&self, at: usize) -> bool {
+        let has_other_flags = self.has_moved[at] || (self.style == FlagStyle::UpgradedKubeadm && at > 0);
+        let log = self.rig.log_since_mark(at);
+        has_other_flags && self.oracle.excused == Some(at) && log.contains(TWO_CLUSTERS) && !log.contains(REPLACE)
     }
 
     /// Recovers the cluster from one member. The others then return one by one, and must not continue the old history
@@ -283,7 +306,10 @@ impl LifeExplorer {
     async fn await_verdict(&mut self, at: usize, limit: Duration) -> Result<bool> {
         let end = Instant::now() + limit;
         while Instant::now() < end {
-            if self.rig.log_since_mark(at).contains(REPLACE) || self.observe().await?[at] {
+            if self.rig.log_since_mark(at).contains(REPLACE)
+                || self.is_separate_cluster(at)
+                || self.observe().await?[at]
+            {
                 return Ok(true);
             }
         }
@@ -292,11 +318,17 @@ impl LifeExplorer {
 
     async fn repair(&mut self, at: usize) -> Result<()> {
         ensure!(self.await_verdict(at, SETTLE_LIMIT).await?, "m{at} neither serves nor prints a remedy");
-        let log = self.rig.log_since_mark(at);
+        let mut log = self.rig.log_since_mark(at);
+        if self.is_separate_cluster(at) {
+            // The finding refers to these steps of the manual.
+            let (dir, url) = (self.rig.members[at].data_dir.display(), &self.rig.members[at].peer_url);
+            log = format!("move {dir} aside, {REPLACE} m{at}` and `quoratectl member add m{at} --peer-urls {url}`");
+        }
         let Some(remedy) = log.lines().rfind(|line| line.contains(REPLACE)) else { return Ok(()) };
         let must_move = remedy.contains(&format!("move {} aside", self.rig.members[at].data_dir.display()));
         if must_move {
             self.rig.replace_directory(at, None)?;
+            self.oracle.excused = None;
         }
         let printed = self.follow(at, remedy, REPLACE).await?;
         // A later copy would be of a removed member. The first may be from before the cluster grew, which any successor

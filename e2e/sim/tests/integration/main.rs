@@ -1,5 +1,6 @@
 //! The integration tests of this crate, linked as one binary.
 
+mod blocked_links;
 mod promises;
 mod seeds;
 mod slow_machines;
