@@ -9,17 +9,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, TryLockError};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
 use quorate_datadir::small_files::SmallFile;
-use quorate_log::{Boot, Lineage};
+use quorate_log::{Boot, DiskCall, DiskCalls, Lineage};
 use quorate_member::{IdentityError, check_identity, is_beyond_lineage};
 use quorate_raft::types::MemberId;
 use quorate_state::ClusterVersion;
 
 use super::Hello;
+
+/// Callers stop waiting for a disk call that has run this long.
+const HUNG_AFTER: Duration = Duration::from_secs(5);
 
 /// Why a peer's connection is refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -193,6 +197,13 @@ impl Identities {
     pub(super) fn has_admitted(&self, hello: &Hello) -> bool {
         let (seen, presented) = (self.seen.load(), Boot { generation: hello.generation, nonce: hello.boot_nonce });
         seen.boots.get(&hello.member) == Some(&presented) && !seen.halted.contains(&hello.member)
+    }
+
+    /// Returns the disk call that keeps this member from admitting anybody, if one has hung for a while.
+    pub(super) fn hung_call(&self) -> Option<DiskCall> {
+        let is_recording = matches!(self.noting.try_lock(), Err(TryLockError::WouldBlock));
+        let oldest = is_recording.then(DiskCalls::of_process)?.running.into_iter().next();
+        oldest.filter(|call| call.at.elapsed() >= HUNG_AFTER)
     }
 
     /// Merges the process starts that a peer has recorded into this member's record. May block on the disk, but only if

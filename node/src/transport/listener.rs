@@ -28,6 +28,8 @@ use crate::tls::{ListenerGroup, Mode, Stream, is_silence};
 
 /// The time within which a caller must send its hello frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
+/// The beginning of the refusal of a member that cannot record its callers, so that they can report the cause.
+pub(crate) const DISK_HANGS: &str = "its disk hangs: ";
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The time limit for responding to a membership request.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -291,6 +293,9 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
     // A member whose disk hangs must still be able to report that. These connections only read.
     if hello.purpose == ConnectionPurpose::Load && local.identities.has_admitted(hello) {
         return Ok(());
+    }
+    if let Some(call) = local.identities.hung_call() {
+        return Err(format!("{DISK_HANGS}{} {} has not finished", call.operation, call.path.display()).into());
     }
     local.identities.admit(hello)
 }

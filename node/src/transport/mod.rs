@@ -70,7 +70,7 @@ pub use identities::Refused;
 pub(crate) use identities::reread_identities;
 pub(crate) use leases::LeaderLink;
 pub(crate) use link::LOSES_DATA;
-pub(crate) use listener::serve;
+pub(crate) use listener::{DISK_HANGS, serve};
 pub(crate) use load::{LoadLinks, PeerLoadRequest};
 pub(crate) use names::addresses;
 pub(crate) use peer_restarts::PeerRestarts;

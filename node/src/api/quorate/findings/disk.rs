@@ -7,12 +7,13 @@ use quorate_proto::quorate::v1::cluster_finding::Severity::Warning;
 use quorate_proto::quorate::v1::{ClusterFinding, PeerContact};
 
 use super::{REPLACE, finding};
-use crate::transport::{CANNOT_START, HAS_EXITED};
+use crate::transport::{CANNOT_START, DISK_HANGS, HAS_EXITED};
 
 /// How long a failed call is reported. A lasting fault either fails another call in this time or has its own finding.
 const ERROR_REPORTED_MS: u64 = 15_000;
 /// A call counts as hanging after this long. A write to the log, for which clients wait, counts sooner.
 const HANGS_AFTER_MS: u64 = 5_000;
+const UNBURDEN_DISK: &str = "check its disk and its kernel log, and remove other load from the disk";
 pub(super) const CHECK_DISK: &str = "check its disk, its kernel log and the permissions of its data directory";
 const AFTER_DISK_ERROR: &str = "correct any DiskError first, because the file may be intact";
 const RECOVER_ONLY_VOTER: &str = "follow docs/operate/disk-faults.md#recover-the-only-voter";
@@ -70,7 +71,7 @@ impl DiskFacts {
             Some((call, age_ms)) if *age_ms >= HANGS_AFTER_MS => format!("{call} has not finished"),
             Some(_) | None => return None,
         };
-        Some((why, "check its disk and its kernel log, and remove other load from the disk".to_owned()))
+        Some((why, UNBURDEN_DISK.to_owned()))
     }
 
     fn log_damage(&self) -> Option<(String, String)> {
@@ -101,6 +102,9 @@ pub(super) fn of_absent(name: &str, contact: &PeerContact, has_quorum: bool) -> 
     };
     if let Some((_, why)) = contact.error.split_once(CANNOT_START) {
         return Some(finding(Warning, Reason::MemberFailed, name, format!("{name} cannot start: {why}"), last_resort));
+    }
+    if let Some((_, why)) = contact.error.split_once(DISK_HANGS) {
+        return Some(finding(Warning, Reason::DiskStalled, name, format!("{name}: {why}"), UNBURDEN_DISK));
     }
     let why = contact.error.strip_prefix(HAS_EXITED)?;
     let remedy = format!("{CHECK_DISK}, and start it again. If its disk is lost, {last_resort}");

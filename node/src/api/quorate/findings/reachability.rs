@@ -12,7 +12,9 @@ use quorate_units::counted;
 
 use super::{FindingRemedy, REPLACE, SurveyFacts, disk, finding, waiting};
 use crate::features::load::OLDER_RELEASE;
-use crate::transport::{CANNOT_START, LOSES_DATA, ONE_SIDED_TLS, PEER_SILENT_MS_MAX, is_other_cluster_refusal};
+use crate::transport::{
+    CANNOT_START, DISK_HANGS, LOSES_DATA, ONE_SIDED_TLS, PEER_SILENT_MS_MAX, is_other_cluster_refusal,
+};
 
 /// Members reconnect within this time after a restart.
 const RECONNECT_MS: u64 = 3_000;
@@ -185,7 +187,8 @@ impl<'a> SurveyFacts<'a> {
         let mut links = Vec::new();
         for to in self.members.iter().filter(|to| self.refuses(to) || (self.is_running(to) && self.has_settled(to))) {
             for from in self.answered() {
-                let Some(contact) = contact(from, to).filter(|one| one.failure() != Failure::None) else { continue };
+                let is_broken = |one: &&PeerContact| one.failure() != Failure::None && !one.error.contains(DISK_HANGS);
+                let Some(contact) = contact(from, to).filter(is_broken) else { continue };
                 // The asking member must explain every missing state at once.
                 let is_missing = from.id == self.own.id && !to.error.is_empty() && from.uptime_ms >= RECONNECT_MS;
                 if contact.for_ms >= RECONNECT_MS || contact.failure() == Failure::Tls || is_missing {
