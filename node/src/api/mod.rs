@@ -283,6 +283,9 @@ async fn open(handle: Handle, options: Arc<Options>, accept_gate: tokio::sync::w
         tracing::warn!("cannot send the readiness notification to NOTIFY_SOCKET={socket}: {error}");
     }
     serves.await;
+    if handle.status().raft.is_removed {
+        return;
+    }
     // Scripts and test frameworks written for etcd wait for this log message.
     tracing::info!("ready to serve client requests");
     // A learner has no readiness probe. It catches up now, so that it can serve local reads if it loses its leader

@@ -93,8 +93,8 @@ pub(super) async fn watch_address(handle: Handle, args: Args) {
     }
 }
 
-/// Reports the members of other clusters that `--initial-cluster` lists. A member ignores that list once it has data, so
-/// members that have each run alone stay separate clusters.
+/// Reports the members of other clusters that `--initial-cluster` lists. A member ignores that list once it has data,
+/// so members that have each run alone stay separate clusters.
 pub(super) async fn watch_listed_peers(handle: Handle, local: Arc<Local>, args: Args) {
     let mut listed = parse_cluster(&args.initial_cluster).unwrap_or_default();
     listed.remove(&args.name);
@@ -103,6 +103,7 @@ pub(super) async fn watch_listed_peers(handle: Handle, local: Arc<Local>, args: 
         return;
     }
     let (hello, mut pause) = (Hello::anonymous(ConnectionPurpose::Members, NO_TOKEN), LISTED_PAUSE.0);
+    let mut was_found = false;
     loop {
         tokio::time::sleep(pause).await;
         pause = LISTED_PAUSE.1.min(2 * pause);
@@ -116,8 +117,16 @@ pub(super) async fn watch_listed_peers(handle: Handle, local: Arc<Local>, args: 
             _ => false,
         };
         let asked = Vec::from_iter(listed.values().filter(|urls| !is_member(urls)).map(ask));
-        if futures::future::join_all(asked).await.contains(&true) {
+        let is_found = futures::future::join_all(asked).await.contains(&true);
+        if is_found {
             pause = LISTED_PAUSE.0;
+        }
+        if !std::mem::replace(&mut was_found, is_found) && is_found {
+            // Start-up scripts search for etcd's JSON field, which the message repeats for the text format.
+            tracing::warn!(
+                error = "cluster ID mismatch",
+                r#"--initial-cluster lists another cluster, "error":"cluster ID mismatch""#
+            );
         }
     }
 }

@@ -100,7 +100,7 @@ async fn a_waiting_member_answers_probes_and_calls_but_not_a_load_balancer() {
 }
 
 #[tokio::test]
-async fn an_added_member_that_founds_a_cluster_is_told_the_missing_flag() {
+async fn an_added_member_that_founds_a_cluster_learns_of_the_missing_flag() {
     let mut cluster = Cluster::start(1, &[]);
     cluster.members[0].put_surely("k", "v").await;
     let added = cluster.add();
@@ -133,7 +133,9 @@ async fn a_removed_member_does_not_log_that_it_has_connected_and_its_address_is_
     let since = cluster.members[2].log_bytes();
     cluster.run(2, "new");
     await_log(&cluster, 2, REMOVED).await;
-    assert!(!cluster.members[2].log_since(since).contains(CONNECTED));
+    until("its reason", || async { cluster.members[2].why_not_ready().filter(|why| why.contains("removed")) }).await;
+    let log = cluster.members[2].log_since(since);
+    assert!(!log.contains(CONNECTED) && !log.contains("ready to serve"), "{log}");
 
     cluster.members[2].kill();
     std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
