@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// lookupPatience is how long a lookup may delay the use of the last known addresses.
-	lookupPatience = 500 * time.Millisecond
+	// lookupWait is how long a lookup may delay the use of the last known addresses.
+	lookupWait = 500 * time.Millisecond
 	// lookupTimeout leaves a resolver the time to turn from silent name servers to the next.
 	lookupTimeout = 30 * time.Second
 )
@@ -48,7 +48,7 @@ func resolve(ctx context.Context, host string) ([]string, error) {
 	}()
 	var isLate <-chan time.Time
 	if isRepeated {
-		isLate = time.After(lookupPatience)
+		isLate = time.After(lookupWait)
 	}
 	select {
 	case result := <-done:

@@ -102,7 +102,8 @@ impl Member {
         self.overview.cluster_version() < FIRST_RELEASE && self.is_serving_leader()
     }
 
-    /// `at_start` is the cluster version that the data directory records. Its entry may not have been applied again yet.
+    /// `at_start` is the cluster version that the data directory records. Its entry may not have been applied again
+    /// yet.
     pub fn admission_facts(&self, at_start: ClusterVersion) -> AdmissionFacts {
         let applied = self.overview.cluster_version();
         // A former leader's proposal may have been replaced by a lower one.

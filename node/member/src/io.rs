@@ -92,8 +92,8 @@ pub enum MemberInput {
     },
     /// The versions that the connected members have announced.
     Versions(PeerVersions),
-    /// The peers that this member's entries and forwarded writes cannot reach, although its other messages do. The shell
-    /// passes this about twice a second.
+    /// The peers that this member's entries and forwarded writes cannot reach, although its other messages do. The
+    /// shell passes this about twice a second.
     BlockedLinks(BTreeSet<MemberId>),
 
     // A notification from this member's log thread that writes are durable.

@@ -14,16 +14,16 @@ use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
 
 /// How long a leader's [`PeerMessage::EntriesBlocked`] holds. It is repeated with every `MemberInput::BlockedLinks`.
-const TOLD_FOR_US: u64 = 2_000_000;
+const REPORT_VALID_US: u64 = 2_000_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct Links {
+pub(crate) struct LinkBlocks {
     blocked: BTreeSet<MemberId>,
     /// The last leader that could not send its entries to this member, and when it said so.
-    pub told: Option<(MemberId, Time)>,
+    pub reported_by: Option<(MemberId, Time)>,
 }
 
-impl Links {
+impl LinkBlocks {
     pub(crate) fn ignores(&self, from: MemberId, msg: &Msg) -> bool {
         matches!(msg, Msg::HeartbeatReply { .. } | Msg::PreVoteReply { .. } | Msg::VoteReply { .. })
             && self.blocked.contains(&from)
@@ -43,7 +43,7 @@ impl Member {
     /// Returns why this member cannot serve clients although it hears from a leader.
     pub fn why_cut_off(&self, now: Time) -> Option<&'static str> {
         let leader = self.node().leader()?;
-        if self.links.told.is_some_and(|(by, at)| by == leader && now.since(at) < TOLD_FOR_US) {
+        if self.links.reported_by.is_some_and(|(by, at)| by == leader && now.since(at) < REPORT_VALID_US) {
             return Some("the leader's entries do not reach it");
         }
         self.links.blocked.contains(&leader).then_some("it cannot forward writes to the leader")

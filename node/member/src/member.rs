@@ -10,7 +10,7 @@ use quorate_state::{ClusterVersion, Overview, StateReader};
 use crate::batches::{BatchLimits, BatchSizes, Batches};
 use crate::disk_space::{OwnSpace, Space};
 use crate::io::{MemberEffect, MemberInput, PeerMessage};
-use crate::links::Links;
+use crate::links::LinkBlocks;
 use crate::reads::Reads;
 use crate::replication::{ReplicationQuestions, Watching};
 use crate::requests::{OpenRequests, Request, Retry};
@@ -132,7 +132,7 @@ pub struct Member {
     pub(crate) batches: Batches,
     pub(crate) space: Space,
     pub(crate) slowness: Slowness,
-    pub(crate) links: Links,
+    pub(crate) links: LinkBlocks,
     /// The highest cluster version that this member has proposed.
     pub(crate) proposed_version: ClusterVersion,
     pub(crate) resting: Resting,
@@ -173,7 +173,7 @@ impl Member {
             batches: Batches::new(settings.batches),
             space: Space::new(settings.space, configured_buffers),
             slowness: Slowness::default(),
-            links: Links::default(),
+            links: LinkBlocks::default(),
             proposed_version: ClusterVersion::default(),
             resting: Resting::default(),
             stopping: Stopping::default(),
@@ -313,7 +313,7 @@ impl Member {
             PeerMessage::SealedIndexes(indexes) => self.step_core(now, core::Input::SealedIndexes { indexes }, out),
             PeerMessage::Probe { sent, is_busy } => self.on_probe(now, from, (sent, is_busy), out),
             PeerMessage::ProbeAnswer { sent, report } => self.on_probe_answer(now, from, sent, report),
-            PeerMessage::EntriesBlocked => self.links.told = Some((from, now)),
+            PeerMessage::EntriesBlocked => self.links.reported_by = Some((from, now)),
         }
     }
 

@@ -112,8 +112,8 @@ impl StartingPoint {
             };
         }
         // The cluster ID differs from that of a predecessor if the cluster was restored, or if this member's flags have
-        // changed. It also differs for a stranger, which must not stop a member that has data. Member IDs do not tell
-        // these apart, because they are derived from addresses, which are reused.
+        // changed. It also differs for another cluster, which must not stop a member that has data. Member IDs do not
+        // tell these apart, because they are derived from addresses, which are reused.
         let is_restored = self.incarnation > FIRST_INCARNATION;
         let is_caller_restored = call.incarnation > FIRST_INCARNATION;
         let is_successor = is_caller_restored && call.callee == status.id;

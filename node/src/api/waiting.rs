@@ -1,5 +1,5 @@
-//! Answers on the client, admin and metrics ports while a member cannot serve: during its start, after a halt, and after
-//! its removal. Probes, `status` and every other call get the reason.
+//! Answers on the client, admin and metrics ports while a member cannot serve: during its start, after a halt, and
+//! after its removal. Probes, `status` and every other call get the reason.
 //!
 //! A gRPC library counts a connection as ready once the server has sent its settings, and then sends it a share of all
 //! calls. This server therefore stays silent until a request has arrived, which such a library never sends first.
@@ -114,7 +114,7 @@ impl WaitingServer {
             server.serve(port, copies_of(sockets)?, group, routes);
         }
         if let Some(socket) = notify_socket {
-            tasks::spawn(tell_systemd(socket, server.reason.clone(), server.until.subscribe()));
+            tasks::spawn(report_to_systemd(socket, server.reason.clone(), server.until.subscribe()));
         }
         Ok(server)
     }
@@ -159,13 +159,13 @@ pub(super) fn copies_of(sockets: &[(Listener, Mode)]) -> Result<Vec<(Listener, M
 }
 
 /// Shows the reason in `systemctl status`.
-async fn tell_systemd(socket: String, reason: WaitReason, mut until: watch::Receiver<()>) {
-    let (mut changes, mut has_told) = (reason.0.subscribe(), false);
+async fn report_to_systemd(socket: String, reason: WaitReason, mut until: watch::Receiver<()>) {
+    let (mut changes, mut has_reported) = (reason.0.subscribe(), false);
     // The notification of readiness reports a socket that does not work.
     while tokio::select! { biased; _ = until.changed() => false, _ = changes.changed() => true } {
-        has_told |= notify::status(&socket, &reason.text()).is_ok();
+        has_reported |= notify::status(&socket, &reason.text()).is_ok();
     }
-    if has_told {
+    if has_reported {
         let _ = notify::status(&socket, "");
     }
 }

@@ -162,8 +162,8 @@ impl PasswordChecker {
             let Some(job) = queue.lock().unwrap_or_else(PoisonError::into_inner).pop(Instant::now()) else { continue };
             let began = Instant::now();
             if load.is_backlog(began) {
-                // A thread cannot raise its priority again, so the job gets a thread of its own. On Linux, `nice` affects
-                // only the calling thread. If no thread can be started, dropping the job fails its call.
+                // A thread cannot raise its priority again, so the job gets a thread of its own. On Linux, `nice`
+                // affects only the calling thread. If no thread can be started, dropping the job fails its call.
                 std::thread::scope(|scope| {
                     let lowered = || (rustix::process::nice(NICENESS), job(&mut self));
                     drop(std::thread::Builder::new().name("passwords".to_owned()).spawn_scoped(scope, lowered));

@@ -187,8 +187,8 @@ async fn dial(url: &str, address: SocketAddr, peer_tls: &ListenerGroup, caller: 
         }
         // A proxy in front of a stopped member closes the connection too, so only an answer shows that the peer runs.
         Err(error) if is_no_tls(&error) => {
-            let stranger = Dialer { hello: &Hello::anonymous(ConnectionPurpose::Members, NO_TOKEN), local: None };
-            let plain = introduced(url, address, peer_tls, Mode::Disabled, stranger).await;
+            let anonymous = Dialer { hello: &Hello::anonymous(ConnectionPurpose::Members, NO_TOKEN), local: None };
+            let plain = introduced(url, address, peer_tls, Mode::Disabled, anonymous).await;
             Err(plain.map_or(error, |_| anyhow::anyhow!("{ONE_SIDED_TLS}: the called member has TLS disabled")))
         }
         introduced => introduced,

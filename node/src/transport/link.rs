@@ -40,7 +40,7 @@ const PROOF_BYTES: usize = 16 << 10;
 pub(crate) const LOSES_DATA: &str = "it accepts connections, but larger amounts of data do not arrive";
 
 /// The task that keeps one connection to a peer open.
-struct LinkKeeper {
+struct OutgoingLink {
     local: Arc<Local>,
     hello: Hello,
     line: Arc<ConnectionLine>,
@@ -59,12 +59,12 @@ pub(super) async fn keep(
     queued: mpsc::UnboundedReceiver<Queued>,
 ) {
     let (hello, mut restarts) = (Hello { purpose, to, ..local.hello.clone() }, local.peer_restarts.of(to));
-    let mut keeper = LinkKeeper { local, hello, line, queued, needs_proof: false, last_logged: String::new() };
+    let mut link = OutgoingLink { local, hello, line, queued, needs_proof: false, last_logged: String::new() };
     let mut pause = BACKOFF.0;
-    while !keeper.queued.is_closed() {
-        if keeper.may_call() {
+    while !link.queued.is_closed() {
+        if link.may_call() {
             let connected = tokio::select! {
-                connected = connect_link(&keeper.local, &keeper.hello) => connected,
+                connected = connect_link(&link.local, &link.hello) => connected,
                 // The peer has restarted, so its name may resolve to a new address.
                 () = restarts.next() => {
                     pause = BACKOFF.0;
@@ -74,10 +74,10 @@ pub(super) async fn keep(
             match connected {
                 Ok(welcomed) => {
                     pause = BACKOFF.0;
-                    keeper.serve(welcomed).await;
+                    link.serve(welcomed).await;
                 }
-                Err(error) if let Some(why) = keeper.note_failure(&error) => {
-                    return keeper.local.inbox.post(DriverInput::Halt { why });
+                Err(error) if let Some(why) = link.note_failure(&error) => {
+                    return link.local.inbox.post(DriverInput::Halt { why });
                 }
                 Err(_) => {}
             }
@@ -89,7 +89,7 @@ pub(super) async fn keep(
     }
 }
 
-impl LinkKeeper {
+impl OutgoingLink {
     /// A removed member is called only while it calls this one, because its address may have a new owner.
     fn may_call(&self) -> bool {
         let to = self.hello.to;
@@ -105,11 +105,11 @@ impl LinkKeeper {
         let (to, purpose, text) = (self.hello.to, self.hello.purpose, format!("{error:#}"));
         self.note(Some(contact_error(error)));
         let refused = error.downcast_ref::<RefusedByPeer>().map(|refusal| &refusal.0);
-        let is_stranger = refused.is_some_and(|refused| is_other_cluster_refusal(&refused.why));
-        if is_stranger {
+        let is_other_cluster = refused.is_some_and(|refused| is_other_cluster_refusal(&refused.why));
+        if is_other_cluster {
             self.local.traffic.sightings.note(clock::now(), PeerSighting::Callee { urls: self.local.urls_of(to) });
         }
-        if text != self.last_logged && is_stranger {
+        if text != self.last_logged && is_other_cluster {
             // Start-up scripts search for etcd's JSON field, which the message repeats for the text format.
             tracing::warn!(%to, ?purpose, error = "cluster ID mismatch", r#"cannot connect, "error":"cluster ID mismatch": {text}"#);
         } else if text != self.last_logged {
@@ -164,7 +164,7 @@ impl LinkKeeper {
     }
 
     async fn carry(&mut self, socket: &Arc<SharedSocket>, is_acknowledged: bool) -> Result<Infallible> {
-        let LinkKeeper { line, queued, needs_proof, hello, .. } = self;
+        let OutgoingLink { line, queued, needs_proof, hello, .. } = self;
         let (mut reader, mut writer) = tokio::io::split(line.traffic.counted(&**socket));
         let (received, must_prove) = (AtomicU64::new(0), *needs_proof);
         let writing = async {

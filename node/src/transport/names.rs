@@ -1,8 +1,8 @@
 //! Resolves the host names of peers.
 //!
 //! A resolver needs five seconds to turn from a silent name server to the next, which is longer than a connection
-//! attempt may take. A lookup therefore runs to its end even if its callers give up, and the addresses that the previous
-//! lookup found are used meanwhile. Every attempt asks again, because a restarted pod has a new address.
+//! attempt may take. A lookup therefore runs to its end even if its callers give up, and the addresses that the
+//! previous lookup found are used meanwhile. Every attempt asks again, because a restarted pod has a new address.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::config::urls::host_and_port;
 
 /// How long a lookup may delay the use of the last known addresses.
-const PATIENCE: Duration = Duration::from_millis(500);
+const LOOKUP_WAIT: Duration = Duration::from_millis(500);
 const FORGET_AFTER: Duration = Duration::from_hours(24);
 
 type LookupResult = Result<Vec<SocketAddr>, Arc<io::Error>>;
@@ -70,7 +70,7 @@ impl NameLookups {
             }
         };
         match last_known {
-            Some(known) => match timeout_at(began + PATIENCE, result).await {
+            Some(known) => match timeout_at(began + LOOKUP_WAIT, result).await {
                 Ok(result) => or_last_known(result, Some(known)),
                 Err(_) => Ok(known),
             },

@@ -85,8 +85,9 @@ async fn a_late_joiner_catches_up_by_snapshot_and_can_be_promoted_and_removed() 
     })
     .await;
     assert_eq!(cluster.members[joiner].count_here().await, None, "a removed member serves nothing");
-    let is_told = |why: &String| why.contains("does not serve: it was removed");
-    until("the member says why it is out", || async { cluster.members[joiner].why_not_ready().filter(is_told) }).await;
+    let names_removal = |why: &String| why.contains("does not serve: it was removed");
+    until("the member says why it is out", || async { cluster.members[joiner].why_not_ready().filter(names_removal) })
+        .await;
     cluster.members[0].put_surely("k201", "by those who stay").await;
     assert!(cluster.members[joiner].status().await.is_some(), "a removed member keeps running");
     let mut removed = cluster.members.remove(joiner);

@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// How long a lookup may delay the use of the last known addresses.
-const PATIENCE: Duration = Duration::from_millis(500);
+const LOOKUP_WAIT: Duration = Duration::from_millis(500);
 const REMEMBERED_MAX: usize = 1_024;
 
 type EndpointName = (String, u16);
@@ -43,7 +43,7 @@ async fn remembering(
     });
     // Only the first lookup is awaited to its end, so that a name that never resolves does not delay other endpoints.
     let Some(known) = known else { return task.await? };
-    match tokio::time::timeout(PATIENCE, task).await {
+    match tokio::time::timeout(LOOKUP_WAIT, task).await {
         Ok(ended) => ended?,
         Err(_) if known.is_empty() => Err(io::Error::other("the name has not been resolved yet")),
         Err(_) => Ok(known),

@@ -13,7 +13,7 @@ pub enum LinkCut {
     Silent,
     /// Connections are closed.
     Reset,
-    /// A connection stops for good at its first large piece of data, as behind a link with too small an MTU.
+    /// A connection stops permanently at its first large piece of data, as behind a link with too small an MTU.
     LargeData,
 }
 

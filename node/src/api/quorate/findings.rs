@@ -11,11 +11,11 @@ mod disk;
 mod flood;
 mod limits;
 mod member;
+mod mismatches;
 mod order;
 mod reachability;
 mod replica;
 mod space;
-mod strangers;
 #[cfg(test)]
 mod tests;
 
@@ -30,9 +30,9 @@ use quorate_raft::types::Membership;
 pub(super) use disk::DiskFacts;
 pub(super) use limits::{DataGrowth, LimitKind};
 pub(super) use member::OwnFacts;
+pub(super) use mismatches::MismatchFacts;
 pub(super) use replica::SeedProgress;
 pub(super) use space::SpaceFacts;
-pub(super) use strangers::StrangerFacts;
 
 const REPLACE: &str = "replace the member: run `quoratectl member remove` and then `quoratectl member add`, or \
                        `kubectl quorate replace` if the operator manages the cluster";

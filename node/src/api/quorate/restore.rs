@@ -50,9 +50,9 @@ impl Call<RestoreApi> {
         Err(status::as_unimplemented(refused))
     }
 
-    /// Refuses a restore until every initial voter has started. A cluster that is bootstrapped again with the same flags gets
-    /// the same member IDs as before. A voter that has not yet started in the new cluster could therefore join with the
-    /// previous cluster's log, and that log would be indistinguishable from the new cluster's log.
+    /// Refuses a restore until every initial voter has started. A cluster that is bootstrapped again with the same
+    /// flags gets the same member IDs as before. A voter that has not yet started in the new cluster could therefore
+    /// join with the previous cluster's log, and that log would be indistinguishable from the new cluster's log.
     fn check_voters_started(&self) -> Result<(), Status> {
         let raft = &self.handle().status().raft;
         let config = &raft.committed_config.config;

@@ -11,7 +11,7 @@ use quorate_state::{LEASES_MAX, SESSIONS_MAX};
 
 use crate::api::middleware::quarantine;
 use crate::api::quorate::admin::AdminApi;
-use crate::api::quorate::findings::{DiskFacts, LimitKind, OwnFacts, SpaceFacts, StrangerFacts};
+use crate::api::quorate::findings::{DiskFacts, LimitKind, MismatchFacts, OwnFacts, SpaceFacts};
 use crate::api::request::Call;
 use crate::features::transactions::unix_ms;
 use crate::system::clock;
@@ -47,7 +47,7 @@ impl Call<AdminApi> {
                 oversized_quota: handle.memory().why_quota_is_too_large(),
             },
             disk: self.disk_facts(&status),
-            strangers: StrangerFacts {
+            mismatches: MismatchFacts {
                 sightings: handle.traffic().sightings.lasting(clock::now()),
                 config: (*node.raft.newest_config.config).clone(),
                 is_unused: node.raft.last_index == 0,

@@ -9,7 +9,7 @@ use quorate_units::counted_as;
 
 use super::reachability::{joining, member_down};
 use super::{
-    DiskFacts, LimitKind, REPLACE, SpaceFacts, StrangerFacts, certificates, finding, limits, replica, waiting,
+    DiskFacts, LimitKind, MismatchFacts, REPLACE, SpaceFacts, certificates, finding, limits, replica, waiting,
 };
 use crate::tls::CertificateFacts;
 
@@ -34,7 +34,7 @@ pub(in crate::api::quorate) struct OwnFacts {
     pub is_write_protected: bool,
     pub is_quarantined: bool,
     pub disk: DiskFacts,
-    pub strangers: StrangerFacts,
+    pub mismatches: MismatchFacts,
     pub flush_us: u64,
     pub lateness_us: u64,
     /// When this member last saw the first seed of a replica start or grow, or 0.
@@ -47,7 +47,7 @@ impl OwnFacts {
         let (name, mut all) = (&self.status.name, self.damage());
         all.extend([self.participation(), self.slowness(), self.address(), self.alarm()].into_iter().flatten());
         all.extend(self.space.findings(name).into_iter().chain(limits::nearest(name, &self.limits)));
-        all.extend(certificates::findings(name, &self.certificates, self.now_ms).into_iter().chain(self.strangers()));
+        all.extend(certificates::findings(name, &self.certificates, self.now_ms).into_iter().chain(self.mismatches()));
         // A member without a leader may have an outdated state.
         if self.status.role == "Leader" {
             let replica = self

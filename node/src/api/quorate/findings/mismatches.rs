@@ -16,14 +16,14 @@ const JOIN: &str = "stop it, move its data directory aside, and start it with --
 const PAGE: &str = "docs/operate/standalone.md#two-clusters-instead-of-one";
 
 #[derive(Default)]
-pub(in crate::api::quorate) struct StrangerFacts {
+pub(in crate::api::quorate) struct MismatchFacts {
     pub sightings: Vec<PeerSighting>,
     pub config: Membership,
     /// Whether no leader has ever written to this member's log.
     pub is_unused: bool,
 }
 
-impl StrangerFacts {
+impl MismatchFacts {
     fn name_of(&self, id: MemberId) -> String {
         let name = self.config.members.get(&id).map(|info| info.name.clone()).filter(|name| !name.is_empty());
         name.unwrap_or_else(|| format!("{:x}", id.0))
@@ -55,8 +55,8 @@ impl StrangerFacts {
 }
 
 impl OwnFacts {
-    pub(super) fn strangers(&self) -> Vec<ClusterFinding> {
-        let (name, facts) = (&self.status.name, &self.strangers);
+    pub(super) fn mismatches(&self) -> Vec<ClusterFinding> {
+        let (name, facts) = (&self.status.name, &self.mismatches);
         let describe = |seen: &PeerSighting| match seen {
             PeerSighting::Caller { urls } => facts.other_cluster(name, urls, "which calls it"),
             PeerSighting::Callee { urls } => facts.other_cluster(name, urls, "where it expects a peer"),
