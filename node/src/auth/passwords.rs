@@ -199,7 +199,8 @@ impl PasswordChecker {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
+    use futures::stream::FuturesUnordered;
+    use futures::{FutureExt, StreamExt};
 
     use super::*;
     use crate::auth::queue::QUEUE_MAX;
@@ -233,11 +234,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_password_threads_have_a_lower_priority() {
+    async fn passwords_are_checked_at_a_lower_priority_only_during_a_backlog() {
         let priority = || rustix::process::getpriority_process(None).unwrap();
-        let before = priority();
-        let in_pool = PasswordPool::start(4).unwrap().run_login("a", move |_| Ok(priority())).await.unwrap();
-        assert_eq!((priority(), in_pool), (before, (before + NICENESS).min(19)));
+        let (before, pool) = (priority(), PasswordPool::start(4).unwrap());
+        assert_eq!(pool.run_login("a", move |_| Ok(priority())).await.unwrap(), before);
+        let slow = move |_: &mut PasswordChecker| {
+            std::thread::sleep(BACKLOG_AFTER / 2);
+            Ok(priority())
+        };
+        // Some thread gets at least three of these jobs in a row.
+        let jobs = FuturesUnordered::from_iter((0..=2 * THREADS_MAX).map(|_| pool.run_login("a", slow)));
+        assert!(jobs.any(async |found| found.unwrap() == (before + NICENESS).min(19)).await);
+        assert_eq!(priority(), before);
     }
 
     #[tokio::test]
