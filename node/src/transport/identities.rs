@@ -199,7 +199,7 @@ impl Identities {
         seen.boots.get(&hello.member) == Some(&presented) && !seen.halted.contains(&hello.member)
     }
 
-    /// Returns the disk call that keeps this member from admitting anybody, if one has hung for a while.
+    /// Returns the disk call that keeps this member from admitting any peer, if one has hung for a while.
     pub(super) fn hung_call(&self) -> Option<DiskCall> {
         let is_recording = matches!(self.noting.try_lock(), Err(TryLockError::WouldBlock));
         let oldest = is_recording.then(DiskCalls::of_process)?.running.into_iter().next();

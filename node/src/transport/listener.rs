@@ -20,6 +20,7 @@ use super::frame::{ConnectionPurpose, Frame, Hello, IdentityMessage, LinkMessage
 use super::refusal_log::RefusalLog;
 use super::sightings::{PeerSighting, other_cluster_refusal};
 use super::{Local, Refused, checks, holds, inflow, leases, load, registers, repairs, restores, snapshots};
+use crate::config::urls::share_an_address;
 use crate::mailbox::channels::DriverInput;
 use crate::system::connections::{ConnectionSlot, ConnectionSlots};
 use crate::system::memory::budget::ClientBudgets;
@@ -290,6 +291,10 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         )
         .into());
     }
+    if is_misplaced_copy(local, hello) {
+        let why = format!("member {} is still connected, and the caller has another member's address", hello.member);
+        return Err(why.into());
+    }
     // A member whose disk hangs must still be able to report that. These connections only read.
     if hello.purpose == ConnectionPurpose::Load && local.identities.has_admitted(hello) {
         return Ok(());
@@ -298,6 +303,18 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         return Err(format!("{DISK_HANGS}{} {} has not finished", call.operation, call.path.display()).into());
     }
     local.identities.admit(hello)
+}
+
+/// Whether the caller runs on a copy of a connected member's directory, in the place of another member. Admitting it
+/// would record a later start of the original, which would then halt as an old copy.
+fn is_misplaced_copy(local: &Local, hello: &Hello) -> bool {
+    let (_, config) = locked(&local.members).clone();
+    let owners = config.members.iter().filter(|(_, info)| share_an_address(&info.peer_urls, &hello.peer_urls));
+    let owners = Vec::from_iter(owners.map(|(id, _)| *id));
+    !owners.is_empty()
+        && !owners.contains(&hello.member)
+        && local.versions.of(hello.member).is_some()
+        && !local.identities.has_admitted(hello)
 }
 
 /// Responds with the membership only after a majority confirms it, because an outdated configuration could give a

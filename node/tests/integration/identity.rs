@@ -70,6 +70,29 @@ async fn an_early_copy_of_the_first_member_at_another_address_does_not_halt_the_
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
+async fn a_copy_at_another_members_address_does_not_displace_a_connected_original() {
+    let mut cluster = Cluster::start(2, &[]);
+    cluster.members[1].put_surely("k0", "v").await;
+    let copy = cluster.data_dir(0).with_extension("copy");
+    cluster.members[0].freeze();
+    copy_directory(&cluster.data_dir(0), &copy).unwrap();
+    cluster.members[0].resume();
+    let at = cluster.add();
+    let add = MemberAddRequest { peer_ur_ls: vec![cluster.members[at].peer_url()], is_learner: true };
+    until("a member is added", || async { cluster.members[0].cluster().member_add(add.clone()).await.ok() }).await;
+    cluster.members[1].put_surely("k1", "v").await;
+    // The original would halt the copy at its first call.
+    cluster.members[0].freeze();
+    copy_directory(&copy, &cluster.data_dir(at)).unwrap();
+    let alone = listing_only_itself(&cluster, at);
+    restart_until(&mut cluster, at, &[&alone], "the caller has another member's address").await;
+    cluster.members[at].kill();
+    cluster.members[0].resume();
+    cluster.members[0].put_surely("k2", "v").await;
+}
+
+#[tokio::test]
 async fn a_first_member_with_an_empty_or_early_directory_halts_before_it_serves_and_stays_halted() {
     let (mut cluster, early) = grown_cluster().await;
     let alone = listing_only_itself(&cluster, 0);
