@@ -179,6 +179,13 @@ impl LogReplay {
         Ok(())
     }
 
+    /// Takes note that the log still ended with `name` at its time, if the replay has stopped there.
+    pub fn note_end(&mut self, name: &ArchiveName) {
+        if self.mark.index == name.index {
+            self.mark.complete_us = self.mark.complete_us.max(name.time_us);
+        }
+    }
+
     /// Whether a verified state already meets the target, so that the next segment is not required.
     pub fn has_reached_target(&self) -> bool {
         match self.target {

@@ -98,6 +98,13 @@ fn the_seeds_violate_no_rule() {
     }
 }
 
+/// In this seed, the last reported time before a damaged segment is that of a segment that adds nothing to its base.
+#[test]
+fn the_end_of_a_window_before_a_damaged_segment_restores() {
+    let outcome = simulate(3310, async || scenario::explore(&Fault::ALL).await);
+    assert!(outcome.violations.is_empty(), "{:?}", outcome.violations);
+}
+
 #[test]
 fn a_seed_is_reproducible() {
     for seed in 0..2 {

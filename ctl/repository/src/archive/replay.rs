@@ -143,7 +143,11 @@ impl ArchiveFolder {
         plan: &ReplayPlan,
     ) -> Result<ReplayedState> {
         let mut segments = PlannedSegments::new(self, plan);
-        let replay = segments.apply(listing, replay).await?;
+        let mut replay = segments.apply(listing, replay).await?;
+        if !segments.unusable.is_empty() {
+            // A plan omits the segments that add nothing to its base, but they extend the window before the damage.
+            listing.links().filter(|name| name.timeline == plan.base.timeline).for_each(|name| replay.note_end(name));
+        }
         segments.finish(if replay.has_reached_target() { 0 } else { plan.end.index }).await?;
         let mut state = replay.finish(&plan.end)?;
         let unneeded = segments.unusable.first();
