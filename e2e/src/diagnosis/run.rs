@@ -119,7 +119,8 @@ impl DiagnosisRun {
             let mut leader = None;
             for (at, member) in self.rig.members.iter().enumerate() {
                 let status = admin_status(&member.admin_url).await?;
-                ensure!(status.ready && status.cluster_version.as_str() > "0.1", "m{at}: {}", status.not_ready_reason);
+                let is_raised = status.version.starts_with(&format!("{}.", status.cluster_version));
+                ensure!(status.ready && is_raised, "m{at}: {}", status.not_ready_reason);
                 leader = leader.or((status.role == "Leader").then_some(at));
             }
             leader.context("no leader")
