@@ -285,6 +285,11 @@ impl LifeExplorer {
         self.history.push(format!("force a new cluster on m{survivor}"));
         self.oracle.await_copy(&self.rig, survivor, SETTLE_LIMIT).await?;
         (0..MEMBERS).for_each(|at| self.rig.members[at].kill());
+        // A member that has not started without the flag since its last recovery ignores it, and advises this.
+        let earlier_recovery = self.rig.members[survivor].data_dir.join("forced");
+        if earlier_recovery.exists() {
+            std::fs::remove_file(earlier_recovery)?;
+        }
         self.start_with(survivor, &["--force-new-cluster".to_owned()])?;
         self.oracle.await_copy(&self.rig, survivor, SETTLE_LIMIT).await?;
         let victims: Vec<usize> = (0..MEMBERS).filter(|at| *at != survivor).collect();
