@@ -107,10 +107,11 @@ fn endpoints_of_different_clusters_are_not_healthy_and_a_blocking_key_is_named()
 #[ignore = "slow: `cargo xtask test slow`"]
 fn a_refusal_names_the_member_that_has_never_started() {
     let mut cluster = Testbed::configure(3, "http", &["--bcrypt-cost=4"]);
+    cluster.members[1].flags.push("--max-cluster-version=0.1".to_owned());
     cluster.members[0].start();
     cluster.members[1].start();
     let cause = format!("{} has never started", cluster.members[2].name);
-    finds(&cluster, "echo pw | quoratectl user add root", 1, &["needs cluster version", &cause]);
+    finds(&cluster, "echo pw | quoratectl user add root", 1, &["needs cluster version", "supports only 0.1", &cause]);
 }
 
 #[test]
