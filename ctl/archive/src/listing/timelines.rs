@@ -65,12 +65,21 @@ impl ArchiveListing {
             && positions.into_iter().is_sorted_by(|a, b| a.0 < b.0 && a.1 <= b.1)
     }
 
-    /// The pairs of timelines that were written at the same time, with the earlier one first. A later timeline without
-    /// a base is left out, because nothing can be restored from it.
+    /// The pairs of timelines that may have been written at the same time, with the earlier one first.
+    ///
+    /// Nothing can be restored from a timeline without a base. It counts only if it was written last and contradicts
+    /// the timeline that a restore would use instead, which is then not the state of the cluster that is running.
     pub fn concurrent_timelines(&self) -> Vec<[TimelineSpan; 2]> {
         let (spans, mut pairs) = (self.timelines(), Vec::new());
-        for (position, later) in spans.iter().enumerate().filter(|(_, span)| span.has_base) {
-            let concurrent = spans[..position].iter().filter(|earlier| earlier.is_concurrent_with(later));
+        let restored = spans.iter().filter(|span| span.has_base).max_by_key(|span| span.last.time_us);
+        for (position, later) in spans.iter().enumerate() {
+            let concurrent = spans[..position].iter().filter(|earlier| {
+                if later.has_base {
+                    return earlier.is_concurrent_with(later);
+                }
+                let is_outdated = restored == Some(earlier) && earlier.last.time_us < later.last.time_us;
+                is_outdated && !self.names_fit_one_log([**earlier, *later])
+            });
             pairs.extend(concurrent.map(|earlier| [*earlier, *later]));
         }
         pairs

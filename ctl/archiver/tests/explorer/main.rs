@@ -105,6 +105,13 @@ fn the_end_of_a_window_before_a_damaged_segment_restores() {
     assert!(outcome.violations.is_empty(), "{:?}", outcome.violations);
 }
 
+/// In this seed, the original returns after a clone has expired its timeline, and has stored no base yet.
+#[test]
+fn a_timeline_without_a_base_keeps_a_restore_from_a_clone() {
+    let outcome = simulate(4116, async || scenario::explore(&Fault::ALL).await);
+    assert!(outcome.violations.is_empty(), "{:?}", outcome.violations);
+}
+
 #[test]
 fn a_seed_is_reproducible() {
     for seed in 0..2 {
