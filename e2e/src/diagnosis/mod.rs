@@ -132,6 +132,12 @@ impl DiagnosisRun {
             // One fault of a pair can block the remedy for the other. Otherwise the first remedy must be enough.
             let is_pair = injections.len() > 1 && self.faults.len() > 1;
             self.repair_one(&injected, if is_pair { usize::MAX } else { 1 }).await?;
+            if let [KnownFault::Moved(_)] = self.faults[..] {
+                crate::poll::until("the member update to succeed", REPAIR_LIMIT, oracle::POLL, async || {
+                    self.confirm_update().await
+                })
+                .await?;
+            }
         }
         self.await_health(|status| status.check_harmless(&injected)).await
     }

@@ -36,6 +36,17 @@ impl DiagnosisRun {
         Ok(())
     }
 
+    /// Repeats a `member update` that has failed. If it timed out, it can still take effect, so only a success shows
+    /// whether the fault is present.
+    pub async fn confirm_update(&mut self) -> Result<()> {
+        if let Some(command) = self.unconfirmed_update.clone() {
+            self.command(&command).await?;
+            self.unconfirmed_update = None;
+            self.faults.retain(|fault| !matches!(fault, KnownFault::Moved(_)));
+        }
+        Ok(())
+    }
+
     /// Returns whether the fault was present.
     fn clear(&mut self, fault: KnownFault) -> bool {
         self.faults.extract_if(.., |present| *present == fault).count() > 0
@@ -109,8 +120,8 @@ impl DiagnosisRun {
                     self.clear(KnownFault::CorruptAlarm);
                 }
                 ["member", "update", ..] => {
-                    self.command(command).await?;
-                    self.faults.retain(|fault| !matches!(fault, KnownFault::Moved(_)));
+                    self.unconfirmed_update = Some(command.to_owned());
+                    self.confirm_update().await?;
                 }
                 _ => drop(self.command(command).await?),
             }

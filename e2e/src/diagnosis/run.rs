@@ -40,6 +40,7 @@ pub struct DiagnosisRun {
     pub faults: Vec<KnownFault>,
     /// A member that has been removed, and whose successor has not been added yet.
     pub vacancy: Option<usize>,
+    pub unconfirmed_update: Option<String>,
     pub rng: fastrand::Rng,
     pub history: Vec<String>,
     pub latencies: Vec<Duration>,
@@ -74,6 +75,7 @@ impl DiagnosisRun {
             chains,
             faults: Vec::new(),
             vacancy: None,
+            unconfirmed_update: None,
             rng,
             history: Vec::new(),
             latencies: Vec::new(),

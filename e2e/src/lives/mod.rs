@@ -275,7 +275,9 @@ impl LifeExplorer {
     fn is_separate_cluster(&self, at: usize) -> bool {
         let has_other_flags = self.has_moved[at] || (self.style == FlagStyle::UpgradedKubeadm && at > 0);
         let log = self.rig.log_since_mark(at);
-        has_other_flags && self.oracle.excused == Some(at) && log.contains(TWO_CLUSTERS) && !log.contains(REPLACE)
+        // The operator's first member does not wait for its peers, because it serves no client until it is activated.
+        let was_alone = self.oracle.excused == Some(at) || (self.style == FlagStyle::Operator && at == 0);
+        has_other_flags && was_alone && log.contains(TWO_CLUSTERS) && !log.contains(REPLACE)
     }
 
     /// Recovers the cluster from one member. The others then return one by one, and must not continue the old history
