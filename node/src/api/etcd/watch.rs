@@ -575,14 +575,16 @@ impl Session {
         let count = events.len();
         let parts = parts(events, RESPONSE_BYTES.min(bytes_max), fragment);
         let bytes: usize = parts.iter().map(|part| part.bytes).sum();
-        if let Some(first) = parts.first().and_then(|part| part.events.first()) {
-            self.unsent.add(first.revision(), first.kv.key(), bytes);
-        }
+        let first = parts.first().and_then(|part| part.events.first()).map(|event| event.kv.clone());
         self.api.requester.record_events(&watcher.range, count, bytes);
         for part in parts {
             let mut response = self.response(id, part.events.last().map_or(0, Event::revision));
             response.fragment = part.is_fragment;
             self.write(&response, part);
+        }
+        // Until the outbox is full, responses are copied into its next chunk, and keep no values in memory.
+        if let Some(first) = first.filter(|_| self.outbox.is_full()) {
+            self.unsent.add(first.mod_revision(), first.key(), bytes);
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use quorate_process::locked;
 
 use crate::system::memory::budget::ClientAccount;
 
-/// A stream may always take this much. Smaller responses are not counted, so they never write to the shared total.
+/// A stream may always take this much.
 const BATCH_BYTES_MIN: usize = 64 << 10;
 /// A client always has this long to read a response.
 const GRACE: Duration = Duration::from_secs(2);
@@ -104,18 +104,12 @@ impl Unsent {
     }
 
     pub(crate) fn add(&mut self, first_revision: i64, first_key: &[u8], bytes: usize) {
-        if bytes > BATCH_BYTES_MIN {
-            let key = (first_revision, self.total.next_serial.fetch_add(1, Ordering::Relaxed));
-            let response = UnsentResponse {
-                first_key: first_key.to_vec(),
-                bytes,
-                began: Instant::now(),
-                client: self.client.clone(),
-            };
-            locked(&self.total.responses).insert(key, response);
-            self.total.bytes.fetch_add(bytes, Ordering::Relaxed);
-            self.responses.push((key, bytes));
-        }
+        let key = (first_revision, self.total.next_serial.fetch_add(1, Ordering::Relaxed));
+        let response =
+            UnsentResponse { first_key: first_key.to_vec(), bytes, began: Instant::now(), client: self.client.clone() };
+        locked(&self.total.responses).insert(key, response);
+        self.total.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.responses.push((key, bytes));
     }
 
     pub(crate) fn release(&mut self) {
@@ -177,6 +171,13 @@ mod tests {
         let mut streams = streams([(1, 3), (1, 0)]);
         streams[1].add(1, b"other", 3 << 20);
         assert_eq!(disconnected(&streams, 1, Instant::now() + EXCESS_FOR), [true, false]);
+    }
+
+    #[test]
+    fn small_responses_count_toward_the_limit() {
+        let mut streams = streams([(1, 0), (2, 4)]);
+        streams[0].add(1, b"other", 20_000);
+        assert_eq!(disconnected(&streams, 2, Instant::now() + GRACE), [true, false]);
     }
 
     #[test]
