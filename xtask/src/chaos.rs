@@ -14,12 +14,14 @@ use crate::suite::PROGRAMS;
 use crate::{cmd, tools};
 
 /// The system tools that inject the faults, with their Debian packages.
-pub const SYSTEM_TOOLS: [(&str, &str); 8] = [
+pub const SYSTEM_TOOLS: [(&str, &str); 10] = [
     ("unshare", "util-linux"),
     ("ip", "iproute2"),
     ("iptables", "iptables"),
     ("strace", "strace"),
     ("mkfs.ext4", "e2fsprogs"),
+    ("mkfs.xfs", "xfsprogs"),
+    ("mkfs.btrfs", "btrfs-progs"),
     ("mount", "mount"),
     ("perl", "perl-base"),
     ("bash", "bash"),

@@ -1,10 +1,11 @@
-//! Explores members in small pods: real processes under cgroup memory limits, on small ext4 volumes.
+//! Explores members in small pods: real processes under cgroup memory limits, on small volumes.
 //!
 //! A run fills a cluster to its default quota, and then performs random operations while it stays that full. It fails
 //! if a member ends, a put below the quota is refused while a majority has space, an acknowledged write is lost, or the
 //! cluster does not recover.
 
 mod pod;
+mod watchers;
 mod writer;
 
 use std::cell::RefCell;
@@ -12,8 +13,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use quorate_testbed::command::tool_within;
+use quorate_testbed::faults::volume::FileSystem;
 use quorate_testbed::{initial_cluster, program};
 
 use crate::diagnosis::oracle::{KnownFault, await_diagnosis};
@@ -29,6 +31,17 @@ const OPERATIONS: usize = 3;
 const POLL: Duration = Duration::from_millis(100);
 /// Writes must resume this soon after keys were deleted and compacted, and a full volume must be reported this soon.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(10);
+/// While a majority has space, a write through any member must succeed or fail this soon.
+const WRITE_LIMIT: Duration = Duration::from_secs(2);
+/// More than the reserves of the smaller pods.
+const FLOOD_BYTES: u64 = 20 << 20;
+/// Seeds take these in turn. The number is odd, so that each meets every other choice that depends on the seed.
+const FILE_SYSTEMS: [FileSystem; 7] = {
+    use FileSystem::{Btrfs, CompressedBtrfs, Ext4, Xfs};
+    [Ext4, Xfs, Ext4, Btrfs, Ext4, CompressedBtrfs, Ext4]
+};
+/// XFS and btrfs need up to a fifth of such a volume for themselves.
+const OTHER_VOLUME_MIB_MIN: u64 = 512;
 /// An unoptimized build needs minutes to save and verify the largest store.
 const BACKUP_LIMIT: Duration = Duration::from_secs(900);
 /// One seed in this many has the largest pod, which takes minutes to fill.
@@ -58,9 +71,12 @@ pub struct LimitsArgs {
     /// Use this volume size in every run, in MiB
     #[arg(long)]
     volume: Option<u64>,
+    /// Perform only this operation in every run
+    #[arg(long)]
+    only: Option<LimitEpisode>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, ValueEnum)]
 enum LimitEpisode {
     Churn,
     SmallWrites,
@@ -72,6 +88,7 @@ enum LimitEpisode {
     FillOneVolume,
     FillAllVolumes,
     RaiseMemory,
+    StallWatchers,
 }
 
 pub async fn run(args: LimitsArgs) -> Result<()> {
@@ -80,7 +97,7 @@ pub async fn run(args: LimitsArgs) -> Result<()> {
         let mut dir = tempfile::tempdir()?;
         let explorer = LimitExplorer::new(&args, &node, dir.path(), seed).await?;
         let result = tokio::select! {
-            result = Box::pin(explorer.explore()) => result,
+            result = Box::pin(explorer.explore(args.only)) => result,
             ended = explorer.supervise() => ended,
         };
         eprintln!("    {}", explorer.history.take().join("; "));
@@ -112,9 +129,15 @@ impl<'a> LimitExplorer<'a> {
         let mut rng = fastrand::Rng::with_seed(seed);
         let sizes = [(128, 256), (128, 256), (128, 256), (128, 1024), (128, 1024), (128, 400), (256, 256), (224, 1024)];
         let is_large = seed % LARGE_EVERY == LARGE_EVERY - 1;
-        let (memory_mib, volume_mib) = if is_large { (2048, 4096) } else { sizes[rng.usize(..sizes.len())] };
-        let size =
-            PodSize { memory_mib: args.memory.unwrap_or(memory_mib), volume_mib: args.volume.unwrap_or(volume_mib) };
+        let (memory_mib, volume_mib) = if is_large { (2048, 4096_u64) } else { sizes[rng.usize(..sizes.len())] };
+        let file_system = FILE_SYSTEMS[usize::try_from(seed)? % FILE_SYSTEMS.len()];
+        let volume_mib =
+            if file_system == FileSystem::Ext4 { volume_mib } else { volume_mib.max(OTHER_VOLUME_MIB_MIN) };
+        let size = PodSize {
+            memory_mib: args.memory.unwrap_or(memory_mib),
+            volume_mib: args.volume.unwrap_or(volume_mib),
+            file_system,
+        };
         let value_bytes = VALUE_SIZES[rng.usize(if size.memory_mib > 512 { 2 } else { 0 }..VALUE_SIZES.len())];
         let puts_per_request = ([32 << 10, 512 << 10][rng.usize(..2)] / value_bytes).clamp(1, 128);
         let shape = LoadShape { value_bytes, puts_per_request, clients: [1, 4, 8][rng.usize(..3)] };
@@ -162,7 +185,7 @@ impl<'a> LimitExplorer<'a> {
         self.writer.connect(pods.iter().map(|pod| &pod.member.client_url))
     }
 
-    async fn explore(&self) -> Result<()> {
+    async fn explore(&self, only: Option<LimitEpisode>) -> Result<()> {
         self.start(&[])?;
         self.settle().await?;
         let live_percent = [30, 60, 85, 92][usize::try_from(self.draw(4))?];
@@ -172,22 +195,9 @@ impl<'a> LimitExplorer<'a> {
         if self.pods.borrow()[0].member.program != self.node {
             self.upgrade().await?;
         }
-        for _ in 0..OPERATIONS {
-            use LimitEpisode::*;
-            let all = [
-                Churn,
-                SmallWrites,
-                KillOne,
-                KillAll,
-                Snapshot,
-                Snapshot,
-                BackupAndRestore,
-                Overfill,
-                FillOneVolume,
-                FillAllVolumes,
-                RaiseMemory,
-            ];
-            let (operation, started) = (all[self.rng.borrow_mut().usize(..all.len())], Instant::now());
+        for _ in 0..only.map_or(OPERATIONS, |_| 1) {
+            let all = [LimitEpisode::value_variants(), &[LimitEpisode::Snapshot]].concat();
+            let (operation, started) = (only.unwrap_or(all[self.rng.borrow_mut().usize(..all.len())]), Instant::now());
             self.note(format!("{operation:?}"));
             Box::pin(self.perform(operation, keys)).await?;
             self.settle().await?;
@@ -224,13 +234,24 @@ impl<'a> LimitExplorer<'a> {
                 let at = if self.draw(4) == 0 { usize::try_from(self.draw(3))? } else { self.leader().await? };
                 self.fill_volume(at).await?;
                 self.check_status(&[KnownFault::VolumeFull(at)]).await?;
-                self.writer.slowest.take();
-                churn.await?;
-                self.note(format!("slowest put {} ms", self.writer.slowest.take().as_millis()));
+                tokio::select! {
+                    churned = churn => churned?,
+                    timed = self.writer.time_writes(WRITE_LIMIT) => timed?,
+                }
+                self.note(format!("slowest write {} ms", self.writer.slowest.take().as_millis()));
                 self.pods.borrow()[at].image.free()?;
                 self.check_status(&[]).await
             }
             LimitEpisode::FillAllVolumes => self.fill_all_volumes(keys, quota_keys).await,
+            LimitEpisode::StallWatchers => {
+                let (url, value_bytes) = (
+                    self.pods.borrow()[0].member.client_url.clone(),
+                    [12_000, 30_000, 60_000, 180_000][usize::try_from(self.draw(4))?],
+                );
+                self.note(format!("values of {value_bytes} bytes"));
+                let _streams = watchers::stall_streams(&self.writer, &url, value_bytes).await?;
+                churn.await
+            }
             LimitEpisode::RaiseMemory => {
                 let raised = self.size.memory_mib * 3 / 2;
                 self.pods.borrow().iter().try_for_each(|pod| pod.cgroup.limit_memory(raised))?;
@@ -346,10 +367,6 @@ impl<'a> LimitExplorer<'a> {
         }
         self.writer.delete_from(keys / 2).await?;
         self.writer.await_space(RECOVERY_LIMIT).await?;
-        // A member that lags exceeds the quota between the deletion and the compaction, and reports that it is full.
-        self.settle().await?;
-        self.writer.await_compactions().await?;
-        self.writer.await_space(RECOVERY_LIMIT).await?;
         self.writer.churn(keys, keys).await
     }
 
@@ -358,8 +375,8 @@ impl<'a> LimitExplorer<'a> {
         let url = self.admin_urls().swap_remove(at);
         poll::until("a finding about the full volume", RECOVERY_LIMIT, POLL, async || {
             // The member may still be freeing space.
-            let filling = self.pods.borrow()[at].image.fill(0);
-            let _ = filling.await;
+            let filling = self.pods.borrow()[at].image.fill_completely();
+            filling.await?;
             let findings = admin_status(&url).await?.findings;
             ensure!(findings.iter().any(|finding| ["DiskFull", "DiskNearlyFull"].contains(&finding.reason.as_str())));
             Ok(())
@@ -375,11 +392,17 @@ impl<'a> LimitExplorer<'a> {
         self.check_status(&Vec::from_iter((0..self.count()).map(KnownFault::VolumeFull))).await?;
         match self.writer.churn(keys, quota_keys).await {
             Err(error) if !error.is::<NoSpace>() => return Err(error),
-            _ if self.draw(2) == 0 => (0..self.count()).try_for_each(|at| self.restart(at))?,
+            Err(_) if self.draw(2) == 0 => {
+                self.note("flood".to_owned());
+                self.writer.flood(FLOOD_BYTES).await?;
+            }
             _ => {}
         }
+        if self.draw(2) == 0 {
+            self.note("restart".to_owned());
+            (0..self.count()).try_for_each(|at| self.restart(at))?;
+        }
         self.writer.delete_from(0).await?;
-        self.writer.discard_tombstones().await?;
         let took = self.writer.await_space(RECOVERY_LIMIT).await?;
         self.note(format!("resumed in {} ms", took.as_millis()));
         self.pods.borrow().iter().try_for_each(|pod| pod.image.free())?;

@@ -1,16 +1,17 @@
-//! A member with a cgroup and an ext4 volume of its own.
+//! A member with a cgroup and a volume of its own.
 
 use std::path::Path;
 
 use anyhow::{Result, bail};
 use quorate_testbed::faults::LimitedCgroup;
-use quorate_testbed::faults::volume::Image;
+use quorate_testbed::faults::volume::{FileSystem, Image};
 use quorate_testbed::{LOOPBACK, MemberPorts, TestbedMember};
 
 #[derive(Clone, Copy, Debug)]
 pub struct PodSize {
     pub memory_mib: u64,
     pub volume_mib: u64,
+    pub file_system: FileSystem,
 }
 
 /// The fields are dropped in this order, because a volume or a cgroup can be removed only when no process uses it.
@@ -22,7 +23,7 @@ pub struct LimitedPod {
 
 impl LimitedPod {
     pub async fn create(node: &Path, dir: &Path, name: &str, size: PodSize) -> Result<LimitedPod> {
-        let image = Image::create(dir, name, size.volume_mib).await?;
+        let image = Image::format(dir, name, size.volume_mib, size.file_system).await?;
         // The mount keeps the image until it is unmounted, so a failed run leaves only its logs.
         std::fs::remove_file(&image.file)?;
         let mut member = TestbedMember::new(node, dir, name, LOOPBACK, MemberPorts::free());

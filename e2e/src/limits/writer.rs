@@ -27,8 +27,8 @@ const CALL_LIMIT: Duration = Duration::from_secs(20);
 const VERSION_BYTES: u64 = 9 + 256;
 /// Space for leases, settings and the rounding of requests.
 const MARGIN_BYTES: u64 = 64 << 10;
-/// Tombstones of this nominal size take about a quarter of it in a checkpoint, which the smallest log segment covers.
-const FITTING_TOMBSTONES_BYTES: i64 = 4 << 20;
+/// Values repeat only after this distance, which is more than a file system compresses at once.
+const NOISE_BYTES: usize = 1 << 20;
 
 /// A put was refused with NOSPACE.
 #[derive(Debug)]
@@ -51,6 +51,7 @@ pub struct LoadShape {
 
 pub struct QuotaWriter {
     shape: LoadShape,
+    noise: Vec<u8>,
     channels: RefCell<Vec<Channel>>,
     /// The member to which requests are sent, modulo their number.
     target: Cell<usize>,
@@ -60,7 +61,7 @@ pub struct QuotaWriter {
     stamps: RefCell<Vec<u64>>,
     last_stamp: Cell<u64>,
     cursor: Cell<u64>,
-    /// The longest time that a put has taken since this was reset.
+    /// The longest time that [`QuotaWriter::time_writes`] has measured since this was reset.
     pub slowest: Cell<Duration>,
 }
 
@@ -72,7 +73,9 @@ impl QuotaWriter {
     pub fn new(shape: LoadShape) -> QuotaWriter {
         let (channels, stamps) = Default::default();
         let (target, repeats, last_stamp, cursor, slowest) = Default::default();
-        QuotaWriter { shape, channels, target, repeats, stamps, last_stamp, cursor, slowest }
+        let mut noise = vec![0; NOISE_BYTES + shape.value_bytes as usize];
+        fastrand::Rng::with_seed(0).fill(&mut noise);
+        QuotaWriter { shape, noise, channels, target, repeats, stamps, last_stamp, cursor, slowest }
     }
 
     pub fn connect<'a>(&self, urls: impl Iterator<Item = &'a String>) -> Result<()> {
@@ -82,7 +85,7 @@ impl QuotaWriter {
     }
 
     /// Repeats a call at one member after another, until it succeeds or is refused for lack of space.
-    async fn call<T>(&self, call: impl AsyncFn(Channel) -> Result<T, Status>) -> Result<T> {
+    pub async fn call<T>(&self, call: impl AsyncFn(Channel) -> Result<T, Status>) -> Result<T> {
         let end = Instant::now() + OUTAGE_LIMIT;
         loop {
             let target = self.target.get();
@@ -122,17 +125,18 @@ impl QuotaWriter {
     }
 
     async fn put(&self, numbers: &[u64]) -> Result<()> {
-        let (stamp, started) = (self.last_stamp.get() + 1, Instant::now());
+        let stamp = self.last_stamp.get() + 1;
         self.last_stamp.set(stamp);
-        let mut value = vec![b'v'; usize::try_from(self.shape.value_bytes)?];
-        value[..8].copy_from_slice(&stamp.to_be_bytes());
-        let value = Bytes::from(value);
-        let put = |number: &u64| PutRequest { key: key(*number), value: value.clone(), ..PutRequest::default() };
+        let put = |number: &u64| {
+            let (bytes, at) =
+                (self.shape.value_bytes as usize, (number * self.shape.value_bytes) as usize % NOISE_BYTES);
+            let value = [&stamp.to_be_bytes(), &self.noise[at..at + bytes - 8]].concat();
+            PutRequest { key: key(*number), value: value.into(), ..PutRequest::default() }
+        };
         let success =
             numbers.iter().map(|number| RequestOp { request: Some(Request::RequestPut(put(number))) }).collect();
         let txn = TxnRequest { success, ..TxnRequest::default() };
         self.call(async |channel| KvClient::new(channel).txn(txn.clone()).await).await?;
-        self.slowest.set(self.slowest.get().max(started.elapsed()));
         let mut stamps = self.stamps.borrow_mut();
         for number in numbers {
             let at = usize::try_from(*number)?;
@@ -209,8 +213,7 @@ impl QuotaWriter {
         Ok(())
     }
 
-    /// Waits until puts are accepted, and returns how long that took. One put is no proof, because a store that is full
-    /// of tombstones accepts one.
+    /// Waits until puts are accepted, and returns how long that took.
     pub async fn await_space(&self, limit: Duration) -> Result<Duration> {
         let started = Instant::now();
         while let Err(error) = self.put_small(2).await {
@@ -235,8 +238,8 @@ impl QuotaWriter {
     }
 
     /// Waits until the leader and the members that have caught up have freed their space. A physical compaction waits
-    /// only for the member that receives it, but puts are refused while any member is at the quota.
-    pub async fn await_compactions(&self) -> Result<()> {
+    /// only for the member that receives it.
+    async fn await_compactions(&self) -> Result<()> {
         let (compacted, channels) = (self.status().await?, self.channels.borrow().clone());
         for channel in channels {
             poll::until("every member to finish its compaction", COMPACTION_LIMIT, POLL / 10, async || {
@@ -273,14 +276,39 @@ impl QuotaWriter {
         self.compact().await
     }
 
-    /// After all keys were deleted, discards their tombstones as the manual describes, unless they are so few that
-    /// their checkpoint fits in a member's reserve.
-    pub async fn discard_tombstones(&self) -> Result<()> {
-        if self.status().await?.db_size > FITTING_TOMBSTONES_BYTES {
-            poll::until("a put after the deletion", COMPACTION_LIMIT, POLL, async || self.put_small(1).await).await?;
-            self.compact().await?;
+    /// Sends deletes that free next to nothing, until they are refused or would have filled `log_bytes`. Those of an
+    /// absent key must always succeed.
+    pub async fn flood(&self, log_bytes: u64) -> Result<()> {
+        for number in 0..log_bytes / 4096 {
+            let existing = self.key_count().checked_sub(1).filter(|last| *last > 100 && number % 4 > 0);
+            let delete =
+                DeleteRangeRequest { key: existing.map_or("absent".into(), key), ..DeleteRangeRequest::default() };
+            match self.call(async |channel| KvClient::new(channel).delete_range(delete.clone()).await).await {
+                Err(error) if error.is::<NoSpace>() && existing.is_some() => break,
+                deleted => drop(deleted.context("a delete of an absent key")?),
+            }
+            self.stamps.borrow_mut().pop_if(|_| existing.is_some());
         }
         Ok(())
+    }
+
+    /// Keeps sending writes through every member, and fails when one takes longer than `limit` to succeed or fail.
+    pub async fn time_writes(&self, limit: Duration) -> Result<()> {
+        let time = async |(at, channel): (usize, Channel)| -> Result<()> {
+            // A delete takes the same way as a put, but cannot push the other writes over the quota.
+            let (mut client, delete) =
+                (KvClient::new(channel), DeleteRangeRequest { key: "absent".into(), ..DeleteRangeRequest::default() });
+            loop {
+                let started = Instant::now();
+                let outcome =
+                    client.delete_range(delete.clone()).await.map(drop).map_err(|status| status.message().to_owned());
+                self.slowest.set(self.slowest.get().max(started.elapsed()));
+                ensure!(started.elapsed() <= limit, "a write through m{at} took {:?}: {outcome:?}", started.elapsed());
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        let channels = self.channels.borrow().clone();
+        futures::future::try_join_all(channels.into_iter().enumerate().map(time)).await.map(drop)
     }
 
     /// Checks that every key has its newest acknowledged value, or a later one.

@@ -7,31 +7,64 @@ use anyhow::{Result, ensure};
 
 use crate::command::tool;
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FileSystem {
+    Ext4,
+    Xfs,
+    Btrfs,
+    CompressedBtrfs,
+}
+
+impl FileSystem {
+    /// The program that makes it, with its options, and the options of the mount.
+    fn commands(self) -> (&'static str, &'static [&'static str], &'static str) {
+        match self {
+            // Reserve no blocks for root, so that the disk is full for every user.
+            FileSystem::Ext4 => ("mkfs.ext4", &["-q", "-F", "-m", "0"], "loop"),
+            FileSystem::Xfs => ("mkfs.xfs", &["-q"], "loop"),
+            FileSystem::Btrfs => ("mkfs.btrfs", &["-q"], "loop"),
+            FileSystem::CompressedBtrfs => ("mkfs.btrfs", &["-q"], "loop,compress-force=zstd:1"),
+        }
+    }
+}
+
 /// A file system in a loop-mounted image file.
 #[derive(Debug)]
 pub struct Image {
     pub file: PathBuf,
     pub mount: PathBuf,
+    kind: FileSystem,
     is_mounted: bool,
 }
 
 impl Image {
     /// Makes an ext4 image and mounts it.
     pub async fn create(dir: &Path, name: &str, size_mib: u64) -> Result<Image> {
-        let mut image =
-            Image { file: dir.join(format!("{name}.ext4")), mount: dir.join(format!("{name}.mnt")), is_mounted: false };
+        Image::format(dir, name, size_mib, FileSystem::Ext4).await
+    }
+
+    pub async fn format(dir: &Path, name: &str, size_mib: u64, kind: FileSystem) -> Result<Image> {
+        let mut image = Image {
+            file: dir.join(format!("{name}.img")),
+            mount: dir.join(format!("{name}.mnt")),
+            kind,
+            is_mounted: false,
+        };
         std::fs::create_dir_all(&image.mount)?;
         std::fs::File::create(&image.file)?.set_len(size_mib << 20)?;
-        // Reserve no blocks for root, so that the disk is full for every user.
-        let options = ["-q", "-F", "-m", "0"].map(OsStr::new);
-        tool("mkfs.ext4", options.into_iter().chain([image.file.as_os_str()])).await?;
+        let (program, options, _) = kind.commands();
+        tool(program, options.iter().map(OsStr::new).chain([image.file.as_os_str()])).await?;
         image.mount().await?;
         Ok(image)
     }
 
     pub async fn mount(&mut self) -> Result<()> {
         ensure!(!self.is_mounted, "{} is mounted already", self.mount.display());
-        tool("mount", [OsStr::new("-o"), OsStr::new("loop"), self.file.as_os_str(), self.mount.as_os_str()]).await?;
+        tool(
+            "mount",
+            [OsStr::new("-o"), OsStr::new(self.kind.commands().2), self.file.as_os_str(), self.mount.as_os_str()],
+        )
+        .await?;
         self.is_mounted = true;
         Ok(())
     }
@@ -54,7 +87,16 @@ impl Image {
         }
     }
 
-    /// Frees the space that [`Image::fill`] has taken.
+    /// Grows the ballast file until the volume is full. It takes steps, because XFS and btrfs allocate nothing of a
+    /// range that does not fit.
+    pub fn fill_completely(&self) -> impl Future<Output = Result<()>> + use<> {
+        const SCRIPT: &str = r#"touch "$0"; sync -f "$0"; for step in 64M 8M 1M 128K 4K; do
+            while fallocate -o "$(stat -c %s "$0")" -l $step "$0" 2> /dev/null; do :; done; done"#;
+        let ballast = self.mount.join("ballast");
+        async move { tool("sh", ["-c", SCRIPT, &ballast.to_string_lossy()]).await.map(drop) }
+    }
+
+    /// Frees the space that the ballast file has taken.
     pub fn free(&self) -> Result<()> {
         Ok(std::fs::remove_file(self.mount.join("ballast"))?)
     }
