@@ -95,8 +95,8 @@ reasons! {
     DiskFull {
         rank: Cause(60),
         meaning: "A member's volume is full. The finding is critical if puts are refused.",
-        remedy: "Expand the volume, or remove other programs' files from it. Do not remove files from the data \
-                 directory.",
+        remedy: "Expand the volume, or remove other programs' files from it. From the data directory, move only what \
+                 the finding's remedy names.",
         page: "operate/storage.md#when-space-runs-out",
     }
     DiskStalled {
@@ -161,10 +161,16 @@ reasons! {
     }
     StoreFull {
         rank: Independent,
-        meaning: "Puts are refused, because the data has reached the quota or a member is almost out of memory.",
+        meaning: "Puts are refused, because the data has reached the quota or too many members lack memory.",
         remedy: "Raise the quota, the memory limit or the volume size, whichever is the bound. Alternatively, delete \
                  keys and compact.",
         page: "operate/troubleshooting.md#the-store-is-full",
+    }
+    MemoryLow {
+        rank: Cause(62),
+        meaning: "A member is almost out of memory. Puts continue, because a majority has enough.",
+        remedy: "Raise its memory limit, or move other programs out of its machine or cgroup.",
+        page: "operate/storage.md#when-space-runs-out",
     }
     StoreNearlyFull {
         rank: Independent,
@@ -180,6 +186,12 @@ reasons! {
         remedy: "Find what grows with `quoratectl du`. If it is history, compact more often. Otherwise raise the \
                  quota.",
         page: "operate/troubleshooting.md#the-store-is-full",
+    }
+    UpgradeWouldRefuse {
+        rank: Independent,
+        meaning: "Requests that succeed now will be refused once the cluster version has risen.",
+        remedy: "Keep the hold on the cluster version until you have changed the clients or expanded the volume.",
+        page: "operate/upgrades.md#the-cluster-version",
     }
     QuotaTooLarge {
         rank: Independent,
@@ -204,15 +216,15 @@ reasons! {
     DiskNearlyFull {
         rank: Independent,
         meaning: "A member's volume could not hold the next full checkpoint.",
-        remedy: "Expand the volume, or remove other programs' files from it. Do not remove files from the data \
-                 directory.",
+        remedy: "Expand the volume, or remove other programs' files from it. From the data directory, move only what \
+                 the finding's remedy names.",
         page: "operate/storage.md#when-space-runs-out",
     }
     CheckpointFailed {
-        rank: Independent,
+        rank: Effect,
         meaning: "A checkpoint did not fit on a member's volume or could not be written, so its log keeps growing.",
-        remedy: "Expand the volume, or remove other programs' files from it. Do not remove files from the data \
-                 directory.",
+        remedy: "Expand the volume, or remove other programs' files from it. From the data directory, move only what \
+                 the finding's remedy names.",
         page: "operate/storage.md#when-space-runs-out",
     }
     CheckpointDamaged {

@@ -43,6 +43,9 @@ impl Disk for MemDisk {
     fn zero_fill(&mut self, file: FileId, offset_bytes: u64, len_bytes: u64) -> io::Result<()> {
         self.write_at(file, offset_bytes, &vec![0; len_bytes as usize])
     }
+    fn set_len(&mut self, file: FileId, len_bytes: u64) -> io::Result<()> {
+        self.file(file).map(|content| content.resize(len_bytes as usize, 0))
+    }
     fn len_bytes(&mut self, file: FileId) -> io::Result<u64> {
         Ok(self.file(file)?.len() as u64)
     }

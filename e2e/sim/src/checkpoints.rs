@@ -1,11 +1,10 @@
 //! Writes checkpoints with the production code, as the node's apply thread and checkpoint thread do.
 
 use anyhow::{Result, anyhow};
-use quorate_datadir::checkpoints::Checkpoint;
-use quorate_datadir::durable_file;
+use quorate_datadir::checkpoints::{Checkpoint, SpaceLoan};
 use quorate_log::LogError;
 use quorate_member::MemberInput;
-use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan, VolumeUse};
+use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan};
 use quorate_member::sizing::{MemberLimits, Sizing};
 use quorate_raft::types::{Index, MemberId, SnapshotMeta};
 use quorate_state::{KeyValue, View};
@@ -28,28 +27,19 @@ pub(crate) struct CheckpointWriter {
     /// Whether a repair needs a checkpoint.
     pub is_requested: bool,
     pub retry_at: u64,
+    /// The compact revision of the last checkpoint that a low volume made due.
+    pub compacted: i64,
+    pub loan: SpaceLoan,
 }
 
 impl Process {
     /// Chooses the kind of the checkpoint, and frees reserved space for it if necessary.
     fn plan_checkpoint(&mut self, checkpoint: &Checkpoint, sizing: Option<Sizing>) -> Result<CheckpointPlan, LogError> {
-        let (space, files) = (self.log.space()?, &self.files);
-        let volume = VolumeUse {
-            free_bytes: space.free_bytes,
-            reserved_bytes: space.reserved_bytes,
-            checkpoint_reserve_bytes: durable_file::checkpoint_reserve_bytes(&files.dir),
-            retiring_bytes: files.snapshots.retiring_bytes(),
-            segment_bytes: space.segment_bytes,
-        };
-        let log_bytes = self.backlog.up_to(checkpoint.meta.index).disk;
-        let costs = CheckpointCosts { log_bytes, ..files.snapshots.costs(checkpoint) };
-        let plan = costs.plan(&volume, &sizing.unwrap_or_else(|| Sizing::of(MemberLimits::default(), 0)));
-        let wanted_bytes = if let CheckpointPlan::AwaitSpace(bytes) = plan { bytes } else { 0 };
-        if wanted_bytes > 0 && volume.reserved_bytes == 0 {
-            // After a failure, the next plan asks for the space again.
-            let _ = durable_file::release_checkpoint_reserve(&files.dir);
-        }
-        self.log.lend_space(wanted_bytes).map(|()| plan)
+        let (snapshots, log_bytes) = (&self.files.snapshots, self.backlog.up_to(checkpoint.meta.index).disk);
+        snapshots.measure(&mut self.log, || 0)?;
+        let costs = CheckpointCosts { log_bytes, ..snapshots.costs(checkpoint) };
+        let sizing = sizing.unwrap_or_else(|| Sizing::of(MemberLimits::default(), 0));
+        Ok(snapshots.plan(&mut self.checkpoints.loan, |volume| costs.plan(volume, &sizing)))
     }
 
     fn write_checkpoint(&self, checkpoint: Checkpoint, plan: CheckpointPlan) -> Result<bool> {
@@ -83,7 +73,10 @@ impl World {
         }
         let applied = process.machine.applied();
         process.backlog.cover(writer.since);
-        let is_log_due = |sizing: Sizing| process.backlog.up_to(applied).disk >= sizing.checkpoint_after.disk;
+        let view = process.volume.is_low().then(|| process.machine.view()).filter(|view| !view.compaction_pending());
+        let compacted = view.map_or(writer.compacted, |view| view.compact_revision());
+        let is_log_due =
+            |sizing: Sizing| process.backlog.is_due(applied, &process.volume, &sizing, compacted > writer.compacted);
         let due = (applied >= writer.since + every
             || (applied > 0 && writer.is_requested)
             || (applied > writer.since && member.storage.sizing().is_some_and(is_log_due)))
@@ -93,7 +86,7 @@ impl World {
         }
         let (config_at, config) = process.applied_config.clone();
         let meta = SnapshotMeta { index: applied, term: process.applied_term, config, config_at };
-        writer.is_requested = false;
+        (writer.is_requested, writer.compacted) = (false, compacted);
         writer.running = Some(Checkpoint {
             since: Some(std::mem::replace(&mut writer.since, applied)),
             changes: std::mem::take(&mut writer.changes),
@@ -120,6 +113,7 @@ impl World {
             Ok(plan) => plan,
             Err(error) => return self.log_failed(id, &error),
         };
+        process.checkpoints.loan = SpaceLoan::default();
         let (since, changes) = (checkpoint.since.unwrap_or_default(), checkpoint.changes.clone());
         match process.write_checkpoint(checkpoint, plan) {
             Ok(true) => {}

@@ -4,7 +4,6 @@
 //! The production code in `quorate_member::disk_space` makes the decision. Each member measures its simulated volume,
 //! and the oracle inspects the disks independently.
 
-use quorate_datadir::durable_file::{RESERVE_FILE_BYTES, reserve_space};
 use quorate_member::disk_space::DISK_SPACE_REPORT_EVERY_US;
 use quorate_member::{MemberInput, OwnSpace, PeerVersions};
 use quorate_raft::types::{Entry, MemberId};
@@ -22,40 +21,53 @@ impl World {
     /// Runs the driver's periodic check of free space and connected peers.
     pub(crate) fn measure(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let now = self.now;
-        let Some(storage) = self.members.get(&id).map(|member| &member.storage) else { return Ok(()) };
-        storage.limit_space();
-        let (sizing, is_filled) = (storage.sizing(), storage.is_filled);
         let Some(process) = self.alive(id, life) else { return Ok(()) };
-        let space = match process.log.check_files().and_then(|()| process.log.space()) {
-            Ok(space) => space,
-            Err(error) => return self.log_failed(id, &error),
-        };
-        if process.checkpoints.running.is_none() {
-            if space.free_bytes >= 2 * RESERVE_FILE_BYTES {
-                reserve_space(&process.files.dir);
+        // The log thread does this work while it is idle.
+        while process.flushing.is_none() && process.log.has_urgent_work() {
+            match process.log.do_background_work() {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) => return self.log_failed(id, &error),
             }
+        }
+        self.measure_space(id)?;
+        let Some(process) = self.alive(id, life) else { return Ok(()) };
+        process.files.snapshots.reserve_for_deletion(&process.machine.view());
+        if process.checkpoints.running.is_none() {
             // The checkpoint thread does this while it is idle.
             process.files.snapshots.check_files();
             process.checkpoints.is_requested |= process.files.snapshots.is_damaged();
-        }
-        hold!(is_filled || !space.is_low, "I17 {id} has filled its own volume: {space:?}");
-        if !space.is_low {
-            // Restart the low-space timer. Small segments are created and deleted often, so a volume near the threshold
-            // can cross it repeatedly.
-            process.low_since = None;
         }
         let mut versions = PeerVersions::default();
         for peer in process.admitted.keys() {
             versions.connected(*peer, ClusterVersion::SUPPORTED);
         }
-        self.say(|| format!("{id} measures {space:?}"));
         self.at(now + DISK_SPACE_REPORT_EVERY_US, WorldEvent::Measure { member: id, life });
-        let is_log_large = sizing.is_some_and(|sizing| space.log_bytes > sizing.log_bytes_max);
-        let own = OwnSpace { is_disk_low: space.is_low, is_log_large, sizing, ..OwnSpace::default() };
-        self.input(id, MemberInput::Space(own))?;
         self.input(id, MemberInput::Versions(versions))?;
         self.input(id, MemberInput::BlockedLinks(self.net.noticed_blocks(id, now)))?;
         self.check_lease_expiry(id)
+    }
+
+    /// Measures the volume as the log thread does, and passes the result to the member.
+    pub(crate) fn measure_space(&mut self, id: MemberId) -> Result<(), SimViolation> {
+        let storage = &self.members[&id].storage;
+        storage.limit_space();
+        let (sizing, is_filled) = (storage.sizing(), storage.is_filled);
+        let Some(process) = self.process(id) else { return Ok(()) };
+        let volume =
+            match process.log.check_files().and_then(|()| process.files.snapshots.measure(&mut process.log, || 0)) {
+                Ok(volume) => volume,
+                Err(error) => return self.log_failed(id, &error),
+            };
+        hold!(is_filled || !volume.is_low(), "I17 {id} has filled its own volume: {volume:?}");
+        if !volume.is_low() {
+            // Restart the low-space timer. Small segments are created and deleted often, so a volume near the threshold
+            // can cross it repeatedly.
+            process.low_since = None;
+        }
+        process.volume = volume;
+        self.say(|| format!("{id} measures {volume:?}"));
+        self.input(id, MemberInput::Space(OwnSpace { volume, sizing, ..OwnSpace::default() }))
     }
 
     /// Checks the entries that a leader appends. An entry must not grow the store if the leader's own volume is nearly
@@ -102,7 +114,11 @@ impl World {
         for member in self.members.values_mut() {
             let is_paused = member.paused;
             let Some(process) = member.process.as_mut() else { continue };
-            let is_low = !is_paused && process.log.space().is_ok_and(|space| space.is_low);
+            let is_low = !is_paused
+                && process
+                    .log
+                    .space()
+                    .is_ok_and(|space| space.free_bytes.saturating_add(space.reserved_bytes) < 2 * space.segment_bytes);
             process.low_since = is_low.then(|| process.low_since.unwrap_or(now));
         }
     }

@@ -28,6 +28,7 @@ mod feeding;
 mod forgetful;
 pub mod founder;
 mod free_space;
+pub mod full_volumes;
 mod hands;
 mod hangs;
 mod identity;

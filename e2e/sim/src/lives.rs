@@ -101,6 +101,7 @@ impl Process {
             staged: None,
             led_since: None,
             low_since: None,
+            volume: quorate_member::volume::VolumeUse::default(),
             watches_lease: false,
             installing: None,
             checkpoints: CheckpointWriter { since: meta.index, ..CheckpointWriter::default() },
@@ -258,6 +259,7 @@ impl World {
             self.input(id, MemberInput::Persisted { meta })?;
         }
         self.replay_at(id, RiskyMoment::LosesEntries);
+        self.measure_space(id)?;
         self.input(id, MemberInput::Tick)
     }
 

@@ -14,6 +14,7 @@ use quorate_datadir::vote_promise::VotePromise;
 use quorate_log::{Boot, DiskDirectory, ErrorVerdict, Log, LogError};
 use quorate_member::checkpointing::LogBacklog;
 use quorate_member::sizing::LogBytes;
+use quorate_member::volume::VolumeUse;
 use quorate_member::{CallError, ForwardRefusal, Lessor, MemberEffect, MemberInput, PeerMessage};
 use quorate_raft::io::RaftEvent;
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Membership, Payload, Record, Term, Time, Token, WriteSeq};
@@ -118,6 +119,8 @@ pub(crate) struct Process {
     pub(crate) led_since: Option<u64>,
     /// When the simulator first saw that the volume was nearly full.
     pub(crate) low_since: Option<u64>,
+    /// The last measurement of the volume.
+    pub(crate) volume: VolumeUse,
     /// Whether a check is scheduled for the end of the leader lease.
     pub(crate) watches_lease: bool,
     pub(crate) installing: Option<Staged>,
@@ -663,6 +666,9 @@ impl World {
             return self.lie_shows(id);
         }
         self.tend_log(id)?;
+        if self.process(id).is_some_and(|process| process.volume.is_low()) {
+            self.measure_space(id)?;
+        }
         self.input(id, MemberInput::Written { upto })
     }
 

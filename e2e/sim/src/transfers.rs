@@ -162,7 +162,18 @@ impl World {
             is_expected |= process.installing.is_some();
             process.first_stream.get_or_insert(number);
             process.last_stream = number;
-            offer.begin(&process.files.snapshots).and_then(|mut incoming| {
+            let mut begun = offer.begin(&process.files.snapshots);
+            if begun.as_mut().is_ok_and(|incoming| matches!(incoming.claim_space(), Ok(false))) {
+                self.count("space lent to a snapshot");
+                self.measure_space(to)?;
+                if !self.is_up(to) {
+                    return Ok(None);
+                }
+            }
+            begun.and_then(|mut incoming| {
+                if let Err(missing) = incoming.claim_space() {
+                    return incoming.discard().and(Err(missing.into()));
+                }
                 if incoming.have() > 0 {
                     self.count("resumed transfer");
                 }

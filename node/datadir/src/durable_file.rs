@@ -1,43 +1,29 @@
 //! Writes small files so that they survive a power loss, also on a full volume.
 
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 
-use quorate_log::{DiskPath, OpenMode};
+use quorate_log::{DiskPath, OpenMode, incompressible};
 
 use crate::layout::RESERVE_FILE;
 
-/// Less than the smallest log segment, so that the log cannot take this space when it is released.
-pub const RESERVE_FILE_BYTES: u64 = 512 << 10;
-/// The part of the reserve file that a checkpoint may not use.
-const SMALL_FILES_BYTES: u64 = 64 << 10;
+/// The size of the file that holds space for small files and for a start.
+pub(crate) const RESERVE_FILE_BYTES: u64 = 512 << 10;
 
-fn reserve_file_bytes(data_dir: &DiskPath) -> u64 {
-    data_dir.join(RESERVE_FILE).stat().map_or(0, |found| found.len_bytes)
-}
-
-/// The space that [`release_checkpoint_reserve`] would free.
-pub fn checkpoint_reserve_bytes(data_dir: &DiskPath) -> u64 {
-    reserve_file_bytes(data_dir).saturating_sub(SMALL_FILES_BYTES)
-}
-
-/// Shrinks the reserve file to the part that small files need.
-pub fn release_checkpoint_reserve(data_dir: &DiskPath) -> io::Result<()> {
-    if checkpoint_reserve_bytes(data_dir) == 0 {
-        return Ok(());
-    }
-    data_dir.join(RESERVE_FILE).open(OpenMode::Update)?.set_len(SMALL_FILES_BYTES)
+/// Removes the reserve file, and returns whether there was one.
+pub fn release_space(data_dir: &DiskPath) -> bool {
+    data_dir.join(RESERVE_FILE).remove_file().is_ok()
 }
 
 /// Creates the reserve file, or extends it to its full size. If that fails, small files can be written only while the
 /// volume has free space.
 pub fn reserve_space(data_dir: &DiskPath) {
-    let missing_bytes = RESERVE_FILE_BYTES.saturating_sub(reserve_file_bytes(data_dir));
+    let file = data_dir.join(RESERVE_FILE);
+    let missing_bytes = RESERVE_FILE_BYTES.saturating_sub(file.stat().map_or(0, |found| found.len_bytes));
     if missing_bytes == 0 {
         return;
     }
-    let file = data_dir.join(RESERVE_FILE);
     let made = file.open(OpenMode::Append).and_then(|mut file| {
-        io::copy(&mut io::repeat(0).take(missing_bytes), &mut file)?;
+        file.write_all(&incompressible(missing_bytes, missing_bytes))?;
         file.sync_all()
     });
     if let Err(error) = made {
@@ -51,7 +37,7 @@ pub fn write_durably(path: &DiskPath, bytes: &[u8]) -> io::Result<()> {
     let written = write_at_once(path, bytes);
     let is_full = |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
     let dir = path.parent();
-    if !written.as_ref().is_err_and(is_full) || dir.join(RESERVE_FILE).remove_file().is_err() {
+    if !written.as_ref().is_err_and(is_full) || !release_space(&dir) {
         return written;
     }
     let written = write_at_once(path, bytes);

@@ -24,7 +24,7 @@ pub const HAS_REGISTERS: &str = "has-registers";
 pub const FORCED: &str = "forced";
 /// etcd 3.6 and later refuse to start if their data directory has an entry with this name.
 const ETCD_GUARD: &str = "proxy";
-/// A file that reserves space, so that small files and a small checkpoint can be written on a full volume.
+/// A file that reserves space, so that a member can start and write small files on a full volume.
 pub(crate) const RESERVE_FILE: &str = "room";
 /// With a number as its extension, a directory of the files that a recovery has replaced.
 pub(crate) const BEFORE_RECOVERY: &str = "before-recovery";

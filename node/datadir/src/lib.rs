@@ -19,5 +19,6 @@ pub mod starts;
 #[cfg(feature = "survivor")]
 pub mod survivor;
 pub mod swap;
+pub mod usage;
 pub mod versions;
 pub mod vote_promise;

@@ -218,8 +218,12 @@ fn rebuild(dir: &DiskPath, older: Option<LoadedState>, mark: &SnapshotMeta) -> R
 impl IntactDirectory {
     /// Begins the next generation, reconciles the log with the checkpoint, and removes what a crash has left.
     pub fn open(self) -> Result<OpenedDirectory> {
-        let IntactDirectory { files, log, state, is_rebuilt, boot_nonce } = self;
-        durable_file::reserve_space(&files.dir);
+        let IntactDirectory { files, mut log, state, is_rebuilt, boot_nonce } = self;
+        if log.lacks_space(durable_file::RESERVE_FILE_BYTES) {
+            durable_file::release_space(&files.dir);
+        } else {
+            durable_file::reserve_space(&files.dir);
+        }
         files.snapshots.sync_names()?;
         if let Some((meta, machine)) = state.as_ref().filter(|_| is_rebuilt) {
             files

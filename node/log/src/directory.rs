@@ -124,6 +124,10 @@ impl Disk for DiskDirectory {
         self.file(file)?.allocate(offset_bytes, len_bytes)
     }
 
+    fn set_len(&mut self, file: FileId, len_bytes: u64) -> io::Result<()> {
+        self.file(file)?.set_len(len_bytes)
+    }
+
     fn len_bytes(&mut self, file: FileId) -> io::Result<u64> {
         Ok(self.file(file)?.stat()?.len_bytes)
     }
@@ -174,6 +178,14 @@ impl Disk for DiskDirectory {
 
     fn free_bytes(&mut self) -> io::Result<u64> {
         self.dir_handle.free_bytes()
+    }
+
+    fn copies_on_write(&mut self) -> bool {
+        self.dir_handle.copies_on_write()
+    }
+
+    fn reclaim_space(&mut self) {
+        self.dir_handle.reclaim_space();
     }
 
     fn sync_dir(&mut self) -> io::Result<()> {

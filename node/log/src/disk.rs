@@ -31,6 +31,8 @@ pub trait Disk: fmt::Debug {
     fn allocate(&mut self, file: FileId, offset_bytes: u64, len_bytes: u64) -> io::Result<bool> {
         self.zero_fill(file, offset_bytes, len_bytes).map(|()| true)
     }
+    /// Truncates the file, or extends it with a hole. Does not flush.
+    fn set_len(&mut self, file: FileId, len_bytes: u64) -> io::Result<()>;
     /// Returns the length of the file.
     fn len_bytes(&mut self, file: FileId) -> io::Result<u64>;
     /// Reads enough bytes to fill `buf`. Fails with `UnexpectedEof` if the file is too short.
@@ -53,6 +55,12 @@ pub trait Disk: fmt::Debug {
     }
     /// Returns the free space on the volume that holds this directory, in bytes.
     fn free_bytes(&mut self) -> io::Result<u64>;
+    /// See [`crate::DiskFile::copies_on_write`].
+    fn copies_on_write(&mut self) -> bool {
+        false
+    }
+    /// See [`crate::DiskFile::reclaim_space`].
+    fn reclaim_space(&mut self) {}
     /// Makes all directory entries durable.
     fn sync_dir(&mut self) -> io::Result<()>;
 }

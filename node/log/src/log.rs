@@ -19,24 +19,23 @@ use crate::format::{
 };
 use crate::identity::Lineage;
 use crate::recover;
+use crate::reserve::{RESERVE_NAME, ReserveFile};
 use crate::segment::{SegmentStart, start_segment, write_first_meta};
 
 mod contents;
 mod damage;
 mod preallocation;
+mod space;
 
 pub(crate) use contents::{Segments, TermIndex};
 pub(crate) use preallocation::Spare;
-pub use preallocation::VolumeSpace;
+pub use space::VolumeSpace;
 
 /// Name of the meta file, which stores the member's identity, term and vote in two slots. This file is created last.
 pub const META_NAME: &str = "meta";
 /// Files with this suffix are incomplete and are removed when the log is opened.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".new";
 pub(crate) const SPARE_NAME: &str = "spare.new";
-/// The name of the reserve file, a zero-filled segment file that is used only when the volume is full. While client
-/// writes are rejected, it lets the log still store votes, truncations, snapshot positions and entries from the leader.
-pub const RESERVE_NAME: &str = "reserve";
 /// Default segment length. Preallocating a segment with zeros halves the flush latency.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// The maximum number of obsolete segments that may be waiting for [`Log::do_background_work`] to remove them. Beyond
@@ -71,12 +70,32 @@ impl Options {
     pub fn new(boot_nonce: u64) -> Options {
         Options { segment_bytes: SEGMENT_BYTES_DEFAULT, boot_nonce }
     }
+
+    /// The unit in which a log on a full volume takes and releases space.
+    pub(crate) fn step_bytes(&self) -> u64 {
+        (self.segment_bytes / 8).next_multiple_of(BLOCK_BYTES as u64)
+    }
 }
 
 /// Returns a function that adds the operation and file name to an I/O error.
 pub(crate) fn failed(operation: &'static str, file: &str) -> impl FnOnce(io::Error) -> LogError {
     let file = file.to_owned();
     move |source| LogError::Io { operation, file, source }
+}
+
+/// Like [`failed`], for an operation that may be retried after a lack of space.
+pub(crate) fn no_space_or_failed(
+    operation: &'static str,
+    file: &str,
+    wanted_bytes: u64,
+) -> impl FnOnce(io::Error) -> LogError {
+    move |source| {
+        if is_shortage(&source) {
+            LogError::NoSpace { file: file.to_owned(), wanted_bytes, source }
+        } else {
+            failed(operation, file)(source)
+        }
+    }
 }
 
 /// Whether a write error leaves the disk contents unknown.
@@ -132,7 +151,12 @@ pub struct Log<D> {
     spare: Option<Spare>,
     /// The number of background work calls to skip before preallocation of the next segment is retried.
     spare_pause: u32,
-    has_reserve: bool,
+    reserve: ReserveFile,
+    /// What the reserve file holds beyond the log's own needs.
+    extra_reserve_bytes: u64,
+    copies_on_write: bool,
+    /// The last record of a durable batch whose vote found no space in the meta file.
+    awaits_meta: Option<WriteSeq>,
     /// Whether a checkpoint needs the free space, so that nothing may be preallocated.
     is_space_lent: bool,
     removals: VecDeque<u64>,
@@ -182,12 +206,12 @@ impl<D: Disk> Log<D> {
         }
         let hard = HardState::default();
         let place = SegmentStart { segment_id: 1, first_seq: 1, chain: 0, held: BatchEntries::default() };
-        let tail =
-            start_segment(&mut disk, &options, &identity, &place, &hard, &bootstrap, 0, (&mut None, &mut false))?;
+        let tail = start_segment(&mut disk, &options, &identity, &place, &hard, &bootstrap, 0, None)?;
         let meta_file = write_first_meta(&mut disk, &options, &identity, hard, tail.seq)?;
         let mut segments = Segments::default();
         segments.open(1);
         Ok(Log {
+            copies_on_write: disk.copies_on_write(),
             disk,
             options,
             identity,
@@ -206,7 +230,9 @@ impl<D: Disk> Log<D> {
             remains_end: 0,
             spare: None,
             spare_pause: 0,
-            has_reserve: false,
+            reserve: ReserveFile::default(),
+            extra_reserve_bytes: 0,
+            awaits_meta: None,
             is_space_lent: false,
             removals: VecDeque::new(),
             last_write: WriteSeq(0),
@@ -244,7 +270,7 @@ impl<D: Disk> Log<D> {
     /// Makes the records durable, in order, as one batch.
     ///
     /// # Errors
-    /// `NoSpace` means that the batch was rejected and may be retried. `OutOfOrder` means that the caller has a bug.
+    /// `NoSpace` means that the same batch must be retried later. `OutOfOrder` means that the caller has a bug.
     /// After any other error, part of the batch may be on disk, and the log has stopped.
     ///
     /// # Durability
@@ -253,16 +279,27 @@ impl<D: Disk> Log<D> {
         if self.stopped {
             return Err(LogError::Stopped);
         }
-        if batch.is_empty() {
+        let Some((last_write, _)) = batch.last() else { return Ok(()) };
+        if self.awaits_meta == Some(*last_write) && self.last_write == *last_write {
+            self.write_meta().inspect_err(|error| self.stopped = is_doubtful(error))?;
+            self.removals.extend(self.segments.drop_behind(self.mark.index));
             return Ok(());
         }
         self.buffer.clear();
         self.buffer.resize(HEADER_BYTES, 0);
         let staged = self.stage(batch)?;
         let len_bytes = batch_len_bytes(self.buffer.len() - HEADER_BYTES);
+        let is_early = self.should_rotate_early(len_bytes as u64);
+        if is_early {
+            // The unused end may be most of the former reserve file.
+            self.shorten_tail(self.tail.len_bytes).inspect_err(|_| self.stopped = true)?;
+        }
         let must_rotate = self.tail.offset_bytes + len_bytes as u64 > self.tail.len_bytes;
-        if must_rotate || self.should_rotate_early(len_bytes as u64) {
-            let rotated = self.rotate(len_bytes as u64);
+        if must_rotate || is_early {
+            let mut rotated = self.rotate(len_bytes as u64);
+            if must_rotate && matches!(rotated, Err(LogError::NoSpace { .. })) {
+                rotated = self.release_for_segment(len_bytes as u64).and_then(|()| self.rotate(len_bytes as u64));
+            }
             self.stopped = rotated.as_ref().is_err_and(is_doubtful);
             if must_rotate || self.stopped {
                 rotated?;
@@ -378,11 +415,11 @@ impl<D: Disk> Log<D> {
         for step in staged.segment_steps {
             step.apply(&mut self.segments);
         }
+        let has_mark = staged.mark.map(|mark| self.mark = mark).is_some();
         if staged.has_hard {
-            self.write_meta()?;
+            self.write_meta().inspect_err(|_| self.awaits_meta = Some(staged.last_write))?;
         }
-        if let Some(mark) = staged.mark {
-            self.mark = mark;
+        if has_mark {
             self.removals.extend(self.segments.drop_behind(self.mark.index));
             while self.removals.len() > REMOVALS_WAITING_MAX {
                 self.remove_one()?;
@@ -395,12 +432,11 @@ impl<D: Disk> Log<D> {
     }
 
     /// Overwrites bytes that are already allocated. On a copy-on-write file system, even an overwrite needs free space.
-    /// If the volume is full, this therefore removes the preallocated next segment and then the reserve file, and
-    /// retries after each removal.
+    /// If the volume is full, this therefore releases reserved space in steps, and retries after each step.
     fn write_inside(&mut self, file: FileId, offset_bytes: u64, bytes: &[u8]) -> io::Result<()> {
         loop {
             match self.disk.write_at(file, offset_bytes, bytes) {
-                Err(error) if is_shortage(&error) && self.release_reserve()? => {}
+                Err(error) if is_shortage(&error) && self.release_for_write(bytes.len() as u64)? => {}
                 written => return written,
             }
         }
@@ -413,13 +449,8 @@ impl<D: Disk> Log<D> {
             return Ok(());
         }
         let name = segment_name(self.tail.header.segment_id);
-        match self.write_inside(self.tail.file, self.tail.offset_bytes, &vec![0; dirty_bytes as usize]) {
-            Ok(()) => {}
-            Err(source) if is_shortage(&source) => {
-                return Err(LogError::NoSpace { file: name, wanted_bytes: dirty_bytes, source });
-            }
-            Err(source) => return Err(failed("writing", &name)(source)),
-        }
+        self.write_inside(self.tail.file, self.tail.offset_bytes, &vec![0; dirty_bytes as usize])
+            .map_err(no_space_or_failed("writing", &name, dirty_bytes))?;
         self.disk.datasync(self.tail.file).map_err(failed("flushing", &name))?;
         self.remains_end = 0;
         Ok(())
@@ -442,7 +473,7 @@ impl<D: Disk> Log<D> {
             &self.hard,
             &self.mark,
             batch_bytes,
-            (&mut self.spare, &mut self.has_reserve),
+            Some((&mut self.spare, &mut self.reserve)),
         );
         let before = std::mem::replace(&mut self.tail, tail?);
         self.disk.close(before.file);
@@ -467,7 +498,11 @@ impl<D: Disk> Log<D> {
     fn write_meta(&mut self) -> Result<(), LogError> {
         let slot = self.next_meta_slot();
         let offset_bytes = (self.meta_slot * BLOCK_BYTES) as u64;
-        self.write_inside(self.meta_file, offset_bytes, &slot.encode()).map_err(failed("writing", META_NAME))?;
+        self.write_inside(self.meta_file, offset_bytes, &slot.encode()).map_err(no_space_or_failed(
+            "writing",
+            META_NAME,
+            BLOCK_BYTES as u64,
+        ))?;
         self.disk.datasync(self.meta_file).map_err(failed("flushing", META_NAME))?;
         self.meta_write_no = slot.write_no;
         self.meta_durable[self.meta_slot] = slot.durable_seq;
@@ -574,11 +609,19 @@ impl<D: Disk> ExaminedLog<D> {
         &self.recovered
     }
 
+    /// Whether [`ExaminedLog::open`] needs free space, and has neither `wanted_bytes` of it nor a reserve file.
+    pub fn lacks_space(&mut self, wanted_bytes: u64) -> bool {
+        self.disk.copies_on_write()
+            && matches!(self.disk.is_in_place(RESERVE_NAME, None), Ok(false))
+            && self.disk.free_bytes().is_ok_and(|free| free < wanted_bytes)
+    }
+
     /// Removes what a crash has left, and begins the next generation.
     pub fn open(self) -> Result<(Log<D>, Recovered), LogError> {
         let ExaminedLog { mut disk, options, found, recovered } = self;
-        let has_reserve = found.clean_up(&mut disk, &options)?;
+        let reserve = found.clean_up(&mut disk, &options)?;
         let mut log = Log {
+            copies_on_write: disk.copies_on_write(),
             disk,
             options,
             identity: found.meta.identity,
@@ -597,7 +640,9 @@ impl<D: Disk> ExaminedLog<D> {
             remains_end: 0,
             spare: None,
             spare_pause: 0,
-            has_reserve,
+            reserve,
+            extra_reserve_bytes: 0,
+            awaits_meta: None,
             is_space_lent: false,
             removals: VecDeque::new(),
             last_write: WriteSeq(0),

@@ -171,6 +171,20 @@ impl DiskFile for RealFile {
         let volume = observe("examining", &self.path, || Ok(rustix::fs::fstatvfs(&self.file)?))?;
         Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
     }
+
+    #[cfg(target_os = "linux")]
+    fn copies_on_write(&self) -> bool {
+        /// The magic numbers of btrfs, ZFS and bcachefs.
+        const TYPES: [u32; 3] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e];
+        let volume = observe("examining", &self.path, || Ok(rustix::fs::fstatfs(&self.file)?));
+        volume.is_ok_and(|volume| TYPES.contains(&(volume.f_type as u32)))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn reclaim_space(&self) {
+        // An error can belong to any program's file. The flushes of the member's own files report theirs.
+        let _ = observe("flushing", &self.path, || Ok(rustix::fs::syncfs(&self.file)));
+    }
 }
 
 #[cfg(test)]

@@ -14,9 +14,9 @@ use crate::format::{
     StoredRecord, batch_len_bytes, decode_records,
 };
 use crate::log::{
-    META_NAME, Options, RESERVE_NAME, SPARE_NAME, Segments, Tail, UNFINISHED_SUFFIX, failed, segment_id_of,
-    segment_name,
+    META_NAME, Options, SPARE_NAME, Segments, Tail, UNFINISHED_SUFFIX, failed, segment_id_of, segment_name,
 };
+use crate::reserve::{RESERVE_NAME, ReserveFile, ZEROED_RESERVE_NAME};
 
 /// Recovery reads a segment in pieces of this size, so that it needs no more memory than the running member did.
 const WINDOW_BYTES: u64 = 256 << 10;
@@ -38,15 +38,21 @@ pub(crate) struct Found {
 }
 
 impl Found {
-    /// Zeroes a torn batch and removes leftover files. Returns whether a usable reserve file exists.
-    pub(crate) fn clean_up<D: Disk>(&self, disk: &mut D, options: &Options) -> Result<bool, LogError> {
+    /// Zeroes a torn batch and removes leftover files.
+    pub(crate) fn clean_up<D: Disk>(&self, disk: &mut D, options: &Options) -> Result<ReserveFile, LogError> {
         if let Some(dirty) = self.torn {
             let (file, name) = (self.tail.file, segment_name(self.tail.header.segment_id));
-            disk.zero_fill(file, dirty.0, dirty.1 - dirty.0).map_err(failed("clearing the torn end", &name))?;
+            let cleared = if disk.copies_on_write() {
+                // A hole needs no space.
+                disk.set_len(file, dirty.0).and_then(|()| disk.set_len(file, self.tail.len_bytes))
+            } else {
+                disk.zero_fill(file, dirty.0, dirty.1 - dirty.0)
+            };
+            cleared.map_err(failed("clearing the torn end", &name))?;
             disk.datasync(file).map_err(failed("flushing", &name))?;
         }
         remove_leftovers(disk, &self.names, &live_segments(&self.names)?)?;
-        keep_reserve(disk, options, &self.names)
+        ReserveFile::find(disk, &self.names, options.segment_bytes).map_err(failed("opening", RESERVE_NAME))
     }
 }
 
@@ -76,7 +82,8 @@ pub(crate) struct Meta {
 pub fn has_history<D: Disk>(disk: &mut D) -> Result<bool, LogError> {
     let (names, first) = (disk.list().map_err(failed("listing", "."))?, segment_name(1));
     let is_later = |name: &String| {
-        [META_NAME, END_NAME, RESERVE_NAME, SPARE_NAME].contains(&name.as_str()) || segment_id_of(name) > Some(1)
+        [META_NAME, END_NAME, RESERVE_NAME, ZEROED_RESERVE_NAME, SPARE_NAME].contains(&name.as_str())
+            || segment_id_of(name) > Some(1)
     };
     if names.iter().any(is_later) {
         return Ok(true);
@@ -233,26 +240,10 @@ pub(crate) fn live_segments(names: &[String]) -> Result<Vec<u64>, LogError> {
     Ok(ids.split_off(first))
 }
 
-/// Returns whether a usable reserve file exists. Removes the reserve file if its length differs from the configured
-/// segment length.
-fn keep_reserve<D: Disk>(disk: &mut D, options: &Options, names: &[String]) -> Result<bool, LogError> {
-    if !names.iter().any(|name| name == RESERVE_NAME) {
-        return Ok(false);
-    }
-    let file = disk.open(RESERVE_NAME).map_err(failed("opening", RESERVE_NAME))?;
-    let len_bytes = disk.len_bytes(file).map_err(failed("measuring", RESERVE_NAME))?;
-    disk.close(file);
-    if len_bytes == options.segment_bytes {
-        return Ok(true);
-    }
-    disk.remove(RESERVE_NAME).map_err(failed("removing", RESERVE_NAME))?;
-    Ok(false)
-}
-
 fn remove_leftovers<D: Disk>(disk: &mut D, names: &[String], live: &[u64]) -> Result<(), LogError> {
     for name in names {
         let dropped = segment_id_of(name).is_some_and(|id| !live.contains(&id));
-        if dropped || name.ends_with(UNFINISHED_SUFFIX) {
+        if dropped || (name.ends_with(UNFINISHED_SUFFIX) && name != RESERVE_NAME) {
             disk.remove(name).map_err(failed("removing", name))?;
         }
     }

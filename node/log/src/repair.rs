@@ -17,8 +17,9 @@ use crate::format::{
     BLOCK_BYTES, BatchEntries, BatchHeader, HEADER_BYTES, MetaSlot, SegmentHeader, StoredRecord, batch_len_bytes,
     decode_records, encode_record, first_batch_seed,
 };
-use crate::log::{Options, RESERVE_NAME, SPARE_NAME, UNFINISHED_SUFFIX, failed, segment_name};
+use crate::log::{Options, SPARE_NAME, UNFINISHED_SUFFIX, failed, segment_name};
 use crate::recover::{Meta, check_meta, corrupt, live_segments, read_end, read_meta};
+use crate::reserve::{RESERVE_NAME, ZEROED_RESERVE_NAME};
 use crate::segment::{SegmentStart, fill_unnamed, replace_log};
 
 /// Suffix of the copy that is kept of each damaged file.
@@ -201,7 +202,7 @@ impl Repair {
         // On a full volume, the rebuilt segment takes the space of the preallocated files. An open log still uses them.
         let longest =
             self.rebuilt.iter().map(|(_, bytes)| bytes.len() as u64).fold(self.options.segment_bytes, u64::max);
-        for name in [SPARE_NAME, RESERVE_NAME] {
+        for name in [SPARE_NAME, RESERVE_NAME, ZEROED_RESERVE_NAME] {
             if !self.is_in_use && disk.free_bytes().is_ok_and(|free| free < longest) {
                 let _ = disk.remove(name);
             }

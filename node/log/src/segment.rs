@@ -1,5 +1,5 @@
 //! Creates log segments. A new segment uses the preallocated spare file if it is ready, and otherwise a new file. On a
-//! full volume it uses the reserve file.
+//! full volume it is shorter than usual, or uses the reserve file.
 //!
 //! A file is not part of the log until it has its final name, so an attempt that runs out of space can be discarded and
 //! retried.
@@ -11,9 +11,15 @@ use crate::disk::{Disk, FileId};
 use crate::error::{DirectoryOwner, LogError, is_shortage};
 use crate::format::{BLOCK_BYTES, BatchEntries, HEADER_BYTES, MetaSlot, SegmentHeader, batch_len_bytes, encode_record};
 use crate::identity::Lineage;
-use crate::log::{META_NAME, Options, RESERVE_NAME, SPARE_NAME, Spare, Tail, UNFINISHED_SUFFIX, failed, segment_name};
+use crate::log::{
+    META_NAME, Options, SPARE_NAME, Spare, Tail, UNFINISHED_SUFFIX, failed, no_space_or_failed, segment_name,
+};
+use crate::reserve::{RESERVE_NAME, ReserveFile};
 
 const META_NEW_NAME: &str = "meta.new";
+
+/// The preallocated files of an open log.
+type PreallocatedFiles<'a> = Option<(&'a mut Option<Spare>, &'a mut ReserveFile)>;
 
 /// The position in the sequence of batches at which a new segment starts.
 #[derive(Debug)]
@@ -35,7 +41,7 @@ pub(crate) fn start_segment<D: Disk>(
     hard: &HardState,
     mark: &SnapshotMeta,
     preallocated_bytes: u64,
-    ahead: (&mut Option<Spare>, &mut bool),
+    ahead: PreallocatedFiles<'_>,
 ) -> Result<Tail, LogError> {
     let salt = SegmentHeader::salt_of(options.boot_nonce, place.segment_id);
     let header = SegmentHeader {
@@ -62,12 +68,11 @@ pub(crate) fn start_segment<D: Disk>(
     batch.resize(batch_bytes, 0);
     tail.chain = batch_header.encode_into(&mut batch, &tail.header);
     let needed_bytes = (BLOCK_BYTES + batch_bytes) as u64 + preallocated_bytes;
-    tail.len_bytes = needed_bytes.max(options.segment_bytes);
     let mut front = BytesMut::from(&tail.header.encode()[..]);
     front.extend_from_slice(&batch);
     let name = segment_name(place.segment_id);
     let unfinished;
-    (tail.file, unfinished) = begin_file(disk, options, place.segment_id, tail.len_bytes, &front, ahead)?;
+    (tail.file, unfinished, tail.len_bytes) = begin_file(disk, options, place.segment_id, needed_bytes, &front, ahead)?;
     if let Err(source) = disk.rename(&unfinished, &name) {
         if !is_shortage(&source) {
             return Err(failed("renaming", &name)(source));
@@ -131,31 +136,45 @@ pub(crate) fn replace_log<D: Disk>(
         });
         rest = later;
     }
-    let len_bytes = (segment.len() as u64).max(options.segment_bytes);
     let name = segment_name(place.segment_id);
-    let ahead = (&mut None, &mut false);
-    let (file, unfinished) = begin_file(disk, options, place.segment_id, len_bytes, &segment, ahead)?;
+    let (file, unfinished, _) = begin_file(disk, options, place.segment_id, segment.len() as u64, &segment, None)?;
     disk.close(file);
     disk.rename(&unfinished, &name).map_err(failed("renaming", &name))?;
     disk.sync_dir().map_err(failed("flushing the directory after creating", &name))
 }
 
-/// Writes `front` to the start of a file for a new segment, flushes the file, and returns it with its temporary name. A
-/// full volume may not be reported until the flush. In that case, the file is removed and the reserve file is used
-/// instead.
+/// Writes `front` to the start of a file of at least `needed_bytes`, and flushes it. Returns the file with its
+/// temporary name and its length.
 fn begin_file<D: Disk>(
     disk: &mut D,
     options: &Options,
     segment_id: u64,
-    len_bytes: u64,
+    needed_bytes: u64,
     front: &[u8],
-    (spare, has_reserve): (&mut Option<Spare>, &mut bool),
-) -> Result<(FileId, String), LogError> {
-    let (file, name) = take_file(disk, options, segment_id, len_bytes, (spare, has_reserve))?;
-    let Err(no_space) = fill_unnamed(disk, file, &name, len_bytes, front)? else { return Ok((file, name)) };
-    match take_reserve(disk, options, len_bytes, has_reserve)? {
-        Some((file, name)) => fill_unnamed(disk, file, &name, len_bytes, front)?.map(|()| (file, name)),
-        None => Err(no_space),
+    ahead: PreallocatedFiles<'_>,
+) -> Result<(FileId, String, u64), LogError> {
+    let (spare, reserve) = ahead.unzip();
+    let mut len_bytes = needed_bytes.max(options.segment_bytes);
+    let fill = |disk: &mut D, file, name: &str, len_bytes| {
+        fill_unnamed(disk, file, name, len_bytes, front)?.map(|()| (file, name.to_owned(), len_bytes))
+    };
+    let ready = spare.and_then(|spare| spare.take_if(|spare| spare.synced && spare.filled_bytes >= len_bytes));
+    let begun = if let Some(ready) = ready {
+        fill(disk, ready.file, SPARE_NAME, len_bytes)
+    } else {
+        // Short segments let an open log use the last free space.
+        if reserve.is_some() && disk.free_bytes().is_ok_and(|free| free < len_bytes) {
+            len_bytes = needed_bytes.max(options.step_bytes());
+        }
+        let name = format!("{}{UNFINISHED_SUFFIX}", segment_name(segment_id));
+        create_file(disk, &name, len_bytes).and_then(|file| fill(disk, file, &name, len_bytes))
+    };
+    match (&begun, reserve) {
+        (Err(LogError::NoSpace { .. }), Some(reserve)) => match take_reserve(disk, reserve, needed_bytes)? {
+            Some((file, len_bytes)) => fill(disk, file, RESERVE_NAME, len_bytes),
+            None => begun,
+        },
+        _ => begun,
     }
 }
 
@@ -179,50 +198,33 @@ pub(crate) fn fill_unnamed<D: Disk>(
     }
 }
 
-/// Selects the file for a new segment: the preallocated spare if it is ready and long enough, otherwise a new file. On
-/// a full volume it uses the reserve file.
-fn take_file<D: Disk>(
-    disk: &mut D,
-    options: &Options,
-    segment_id: u64,
-    len_bytes: u64,
-    (spare, has_reserve): (&mut Option<Spare>, &mut bool),
-) -> Result<(FileId, String), LogError> {
-    if spare.as_ref().is_some_and(|s| s.synced && s.filled_bytes >= len_bytes)
-        && let Some(ready) = spare.take()
-    {
-        return Ok((ready.file, SPARE_NAME.to_owned()));
-    }
-    let name = format!("{}{UNFINISHED_SUFFIX}", segment_name(segment_id));
-    match disk.create(&name, len_bytes) {
-        Ok(file) => Ok((file, name)),
-        Err(source) if is_shortage(&source) => {
-            // Remove the file so that a retry can reuse its name. If the removal fails, the next attempt to create the
-            // file reports an error.
-            let _ = disk.remove(&name);
-            let reserve = take_reserve(disk, options, len_bytes, has_reserve)?;
-            reserve.ok_or(LogError::NoSpace { file: name, wanted_bytes: len_bytes, source })
-        }
-        Err(source) => Err(failed("creating", &name)(source)),
-    }
+/// Creates a file that reads as zeros. On a copy-on-write volume it is a hole, because zeros would reserve nothing.
+fn create_file<D: Disk>(disk: &mut D, name: &str, len_bytes: u64) -> Result<FileId, LogError> {
+    let created = if disk.copies_on_write() {
+        let file = disk.create(name, 0);
+        file.and_then(|file| disk.set_len(file, len_bytes).map(|()| file).inspect_err(|_| disk.close(file)))
+    } else {
+        disk.create(name, len_bytes)
+    };
+    // Free the name for a retry. If the removal fails, that retry reports an error.
+    created.inspect_err(|_| drop(disk.remove(name))).map_err(no_space_or_failed("creating", name, len_bytes))
 }
 
+/// Clears the reserve file in place, so that no other program can take its space. Returns the file and its length.
 fn take_reserve<D: Disk>(
     disk: &mut D,
-    options: &Options,
-    len_bytes: u64,
-    has_reserve: &mut bool,
-) -> Result<Option<(FileId, String)>, LogError> {
-    if !*has_reserve || len_bytes > options.segment_bytes {
+    reserve: &mut ReserveFile,
+    needed_bytes: u64,
+) -> Result<Option<(FileId, u64)>, LogError> {
+    let error_of = |operation| no_space_or_failed(operation, RESERVE_NAME, needed_bytes);
+    let Some(file) = reserve.open(disk).map_err(error_of("opening"))? else { return Ok(None) };
+    if reserve.bytes < needed_bytes || disk.copies_on_write() {
+        disk.close(file);
         return Ok(None);
     }
-    let file = match disk.open(RESERVE_NAME) {
-        Ok(file) => file,
-        Err(error) if is_shortage(&error) => return Ok(None),
-        Err(error) => return Err(failed("opening", RESERVE_NAME)(error)),
-    };
-    *has_reserve = false;
-    Ok(Some((file, RESERVE_NAME.to_owned())))
+    let cleared = disk.set_len(file, reserve.bytes).and_then(|()| disk.zero_fill(file, 0, reserve.bytes));
+    cleared.inspect_err(|_| disk.close(file)).map_err(error_of("clearing"))?;
+    Ok(Some((file, std::mem::take(&mut reserve.bytes))))
 }
 
 pub(crate) fn write_first_meta<D: Disk>(

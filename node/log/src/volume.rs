@@ -77,6 +77,12 @@ pub trait DiskFile: Read + Write + Seek + fmt::Debug + Send + Sync {
     fn lock(&self, locking: FileLocking) -> io::Result<()>;
     /// The free space of the volume.
     fn free_bytes(&self) -> io::Result<u64>;
+    /// Whether the volume is known to need free space even to overwrite a block.
+    fn copies_on_write(&self) -> bool {
+        false
+    }
+    /// Makes a copy-on-write volume report the space of removed data as free, which can otherwise take 30 seconds.
+    fn reclaim_space(&self) {}
 }
 
 pub type OpenFile = Box<dyn DiskFile>;

@@ -6,6 +6,7 @@ use quorate_raft::types::{ConfigId, MemberId, Time, Token};
 use crate::io::{CallError, ChangeAnswer, MemberEffect, PeerMessage};
 use crate::member::Member;
 use crate::requests::Request;
+use crate::volume::LogPressure;
 
 impl Member {
     pub(crate) fn on_change(
@@ -67,6 +68,10 @@ impl Member {
     }
 
     pub(crate) fn on_transfer(&mut self, now: Time, token: Token, to: MemberId, out: &mut Vec<MemberEffect>) {
+        // Each election takes space that the way out needs.
+        if self.growth_limits().pressure == LogPressure::Critical {
+            return out.push(MemberEffect::Fail { token, error: CallError::NoSpace });
+        }
         self.requests.insert(token, Request::Transfer { since: now });
         self.step_core(now, core::Input::Transfer { token, to }, out);
     }

@@ -9,13 +9,12 @@ use std::ops::{Add, Sub};
 use quorate_raft::types::{Entry, Index, Record};
 
 use crate::sizing::{LogBytes, Sizing};
+use crate::volume::VolumeUse;
 
 /// The memory that an entry occupies in addition to its command.
 pub const ENTRY_OVERHEAD_BYTES: u64 = 256;
 /// The backlog is recorded in steps of at least this size on disk.
 const STEP_BYTES: u64 = 64 << 10;
-/// The free segments that a volume should have beside a full checkpoint. Writes are refused below two.
-const MARGIN_SEGMENTS: u64 = 4;
 
 impl Add for LogBytes {
     type Output = LogBytes;
@@ -101,43 +100,20 @@ impl LogBacklog {
         (self.bytes() - self.up_to(index)).exceeds(LogBytes { memory: allowed(memory), disk: allowed(disk) })
     }
 
+    /// Whether the backlog up to `index` takes so much of the volume that a checkpoint is due.
+    pub fn is_due(&self, index: Index, volume: &VolumeUse, sizing: &Sizing, has_compacted: bool) -> bool {
+        let bytes_max = match (volume.is_low(), has_compacted) {
+            // Even a small checkpoint can release a whole segment.
+            (true, true) => 0,
+            (true, false) => volume.segment_bytes,
+            (false, _) => sizing.checkpoint_after.disk,
+        };
+        self.up_to(index).disk >= bytes_max
+    }
+
     /// Whether the backlog has used up its shares. If checkpoints fail, the member is then out of space.
     pub fn is_full(&self, sizing: &Sizing) -> bool {
         self.bytes().exceeds(sizing.checkpoint_overlap + sizing.checkpoint_overlap)
-    }
-}
-
-/// The space on a member's volume.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct VolumeUse {
-    pub free_bytes: u64,
-    /// The log's preallocated files.
-    pub reserved_bytes: u64,
-    /// Space that only a full checkpoint may use. It remains when writes in flight have used the log's files.
-    pub checkpoint_reserve_bytes: u64,
-    /// Replaced checkpoints that are being removed.
-    pub retiring_bytes: u64,
-    pub segment_bytes: u64,
-}
-
-impl VolumeUse {
-    /// The space that is missing for a full checkpoint of this size and the log's margin.
-    pub fn shortfall(&self, full_bytes: u64) -> u64 {
-        let available_bytes = self.free_bytes.saturating_add(self.reserved_bytes + self.retiring_bytes);
-        (full_bytes + MARGIN_SEGMENTS * self.segment_bytes).saturating_sub(available_bytes)
-    }
-
-    /// What prevents a checkpoint that takes `bytes` and then frees `freed_bytes`.
-    fn obstacle(&self, bytes: u64, freed_bytes: u64) -> Option<CheckpointPlan> {
-        // The preallocated files let a full member store deletions, so they are lent only to a checkpoint that returns
-        // their space.
-        let lent_bytes = if freed_bytes > bytes { self.reserved_bytes } else { 0 };
-        (bytes > self.free_bytes).then(|| {
-            match bytes.saturating_sub(self.free_bytes + self.retiring_bytes + lent_bytes) {
-                0 => CheckpointPlan::AwaitSpace(bytes),
-                missing => CheckpointPlan::NoSpace(missing),
-            }
-        })
     }
 }
 
@@ -177,26 +153,34 @@ impl CheckpointCosts {
     /// Chooses a checkpoint that fits. An attempt that fails would fill the volume, and take the space that the log
     /// needs.
     pub fn plan(&self, volume: &VolumeUse, sizing: &Sizing) -> CheckpointPlan {
+        let full = self.plan_full(volume);
+        let Some(bytes) = self.incremental_bytes else { return full };
         // A snapshot transfer can hold a replaced checkpoint for long. Extend the current one meanwhile, if that leaves
         // enough space.
-        let can_postpone = |bytes: u64| {
-            let is_waiting = self.full_bytes > volume.free_bytes && volume.retiring_bytes > 0;
-            is_waiting && bytes <= volume.free_bytes && volume.shortfall(self.full_bytes + bytes) == 0
-        };
-        match self.incremental_bytes.filter(|bytes| can_postpone(*bytes) || !self.should_shrink(volume, sizing)) {
-            Some(bytes) => match volume.obstacle(bytes, self.log_bytes) {
-                Some(CheckpointPlan::NoSpace(_)) if self.full_bytes <= bytes.max(volume.checkpoint_reserve_bytes) => {
-                    self.plan_full(volume)
-                }
-                obstacle => obstacle.unwrap_or(CheckpointPlan::Incremental),
-            },
-            None => self.plan_full(volume),
+        let is_waiting = self.full_bytes > volume.free_bytes && volume.retiring_bytes > 0;
+        let can_postpone = is_waiting && bytes <= volume.free_bytes && volume.shortfall(self.full_bytes + bytes) == 0;
+        match (self.fit(CheckpointPlan::Incremental, bytes, 0, volume), full) {
+            (CheckpointPlan::NoSpace(one), CheckpointPlan::NoSpace(other)) => CheckpointPlan::NoSpace(one.min(other)),
+            (CheckpointPlan::NoSpace(_), _) => full,
+            _ if self.should_shrink(volume, sizing) && !can_postpone => full,
+            (incremental, _) => incremental,
         }
     }
 
-    fn plan_full(&self, volume: &VolumeUse) -> CheckpointPlan {
-        let volume = VolumeUse { reserved_bytes: volume.reserved_bytes + volume.checkpoint_reserve_bytes, ..*volume };
-        volume.obstacle(self.full_bytes, self.current_bytes + self.log_bytes).unwrap_or(CheckpointPlan::Full)
+    /// Plans a full checkpoint, or a received snapshot.
+    pub fn plan_full(&self, volume: &VolumeUse) -> CheckpointPlan {
+        self.fit(CheckpointPlan::Full, self.full_bytes, self.current_bytes, volume)
+    }
+
+    /// Returns `plan` if its `bytes` can be written now.
+    fn fit(&self, plan: CheckpointPlan, bytes: u64, replaced_bytes: u64, volume: &VolumeUse) -> CheckpointPlan {
+        // The active segment stays, and so may one with the entries that slow followers need.
+        let freed_bytes = replaced_bytes + self.log_bytes.saturating_sub(2 * volume.segment_bytes);
+        match (volume.missing_for_checkpoint(bytes, freed_bytes), volume.wanted_for_checkpoint(bytes)) {
+            (0, wanted) if wanted <= volume.free_bytes => plan,
+            (0, wanted) => CheckpointPlan::AwaitSpace(wanted),
+            (missing, _) => CheckpointPlan::NoSpace(missing),
+        }
     }
 }
 
@@ -249,30 +233,25 @@ mod tests {
         assert_eq!(plan(costs(80, Some(4), 20, 4), volume(20, 0)), Incremental, "a full one does not fit");
         assert_eq!(plan(costs(80, Some(4), 8, 4), volume(85, 0)), Full, "a full one would soon not fit");
         assert_eq!(plan(costs(80, Some(4), 20, 4), volume(20, 90)), Incremental, "a full one can follow later");
-        assert_eq!(plan(costs(80, Some(4), 20, 4), volume(20, 62)), AwaitSpace(80 * MIB));
-        assert_eq!(plan(costs(80, None, 0, 4), volume(20, 0)), NoSpace(52 * MIB));
+        assert_eq!(plan(costs(80, Some(4), 20, 4), volume(20, 62)), AwaitSpace(81 * MIB));
+        assert_eq!(plan(costs(80, None, 0, 4), volume(20, 0)), NoSpace(52 * MIB + MIB / 2));
     }
 
     #[test]
     fn the_reserve_is_lent_only_to_a_checkpoint_that_frees_more_than_it_takes() {
-        let plan = |costs: CheckpointCosts| costs.plan(&volume(0, 0), &sizing(256 * MIB, 0));
-        assert_eq!(plan(costs(1, Some(1), 80, 0)), AwaitSpace(MIB), "all keys were deleted");
-        assert_eq!(plan(costs(80, Some(1), 1, 8)), AwaitSpace(MIB), "small writes filled the log");
-        assert_eq!(plan(costs(80, Some(6), 6, 6)), NoSpace(6 * MIB));
-    }
-
-    #[test]
-    fn the_checkpoint_reserve_is_kept_for_the_rewrite_after_a_deletion() {
-        let volume = VolumeUse { reserved_bytes: 0, checkpoint_reserve_bytes: MIB, ..volume(0, 0) };
+        let volume = VolumeUse { deletion_bytes: 4 * MIB, ..volume(0, 0) };
         let plan = |costs: CheckpointCosts| costs.plan(&volume, &sizing(256 * MIB, 0));
-        assert_eq!(plan(costs(1, Some(1), 80, 0)), AwaitSpace(MIB));
-        assert_eq!(plan(costs(80, Some(1), 1, 8)), NoSpace(MIB));
+        assert_eq!(plan(costs(7, Some(28), 80, 0)), AwaitSpace(15 * MIB / 2), "all keys were deleted");
+        assert_eq!(plan(costs(80, Some(1), 1, 12)), AwaitSpace(2 * MIB), "small writes filled the log");
+        assert_eq!(plan(costs(80, Some(1), 1, 4)), NoSpace(MIB), "they are all in the active segment");
+        assert_eq!(plan(costs(80, Some(6), 6, 6)), NoSpace(6 * MIB));
+        assert_eq!(plan(costs(8, None, 80, 0)), NoSpace(MIB / 2), "the log needs space meanwhile");
     }
 
     #[test]
     fn a_small_state_is_rewritten_if_no_increment_fits() {
-        let volume = VolumeUse { reserved_bytes: 0, checkpoint_reserve_bytes: MIB, ..volume(0, 0) };
-        assert_eq!(costs(1, Some(2), 3, 2).plan(&volume, &sizing(256 * MIB, 0)), AwaitSpace(MIB));
+        let volume = VolumeUse { reserved_bytes: 0, tail_bytes: 2 * MIB, ..volume(0, 0) };
+        assert_eq!(costs(1, Some(2), 3, 2).plan(&volume, &sizing(256 * MIB, 0)), AwaitSpace(3 * MIB / 2));
     }
 
     #[test]

@@ -22,7 +22,7 @@ use quorate_state::{ClusterVersion, Overview};
 
 use crate::cluster_version::PeerVersions;
 use crate::consistency::ReadLevel;
-use crate::disk_space::{GrowthLimits, OwnSpace};
+use crate::disk_space::{GrowthLimits, OwnSpace, SpaceReport};
 use crate::replication::{ReplicationDemand, ReplicationReport};
 use crate::slowness::DelayReport;
 
@@ -209,7 +209,10 @@ pub enum PeerMessage {
         term: Term,
         refusal: ForwardRefusal,
     },
-    /// Whether this member's disk or memory is nearly full, and whether its state has reached its quota.
+    /// It needs cluster version 0.7.
+    Capacity(SpaceReport),
+    /// The form of [`PeerMessage::Capacity`] before cluster version 0.7: whether this member's disk or memory is nearly
+    /// full, and whether its state has reached its quota.
     DiskSpace {
         is_low: bool,
         is_full: bool,
@@ -322,6 +325,8 @@ pub enum CallError {
         "the storage quota, memory or disk space is exhausted: delete keys and compact, or raise the limit that was reached"
     )]
     NoSpace,
+    #[error("this member has no space for the leader's entries: send the request to another member")]
+    Paused,
     #[error("too many requests are waiting")]
     TooManyRequests,
     #[error("cannot record the change in the data directory, so nothing was changed: {0}")]

@@ -91,6 +91,7 @@ pub mod objection;
 mod proposal;
 mod push_plan;
 mod quota;
+pub mod rationing;
 mod read_batches;
 mod reads;
 pub mod replication;
@@ -105,6 +106,7 @@ mod stopping;
 mod tokens;
 #[cfg(feature = "test-support")]
 pub mod trace;
+pub mod volume;
 
 /// The words with which a member that is not ready reports that it cannot resolve a peer's name. The operator
 /// recognizes them.
@@ -113,7 +115,7 @@ pub const DNS_FAILURE: &str = "DNS does not resolve";
 pub use batches::{BATCH_SIZE_BUCKETS, BatchLimits, BatchSizes};
 pub use cluster_version::PeerVersions;
 pub use consistency::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency};
-pub use disk_space::{DiskSpaceReports, GrowthLimits, OwnSpace};
+pub use disk_space::{GrowthLimits, OwnSpace, SpaceReport};
 pub use identity::{IdentityError, check_identity, is_beyond_lineage, is_stale_copy_refusal};
 pub use io::{CallError, ChangeAnswer, ForwardRefusal, MemberEffect, MemberInput, PeerMessage};
 pub use lessor::{LeaseTime, Lessor, Renewal};

@@ -43,6 +43,9 @@ impl Member {
     /// Returns why this member cannot serve clients although it hears from a leader.
     pub fn why_cut_off(&self, now: Time) -> Option<&'static str> {
         let leader = self.node().leader()?;
+        if self.space.is_paused_for_long(now) {
+            return Some("it has no space for the leader's entries");
+        }
         if self.links.reported_by.is_some_and(|(by, at)| by == leader && now.since(at) < REPORT_VALID_US) {
             return Some("the leader's entries do not reach it");
         }

@@ -211,6 +211,7 @@ impl Member {
             }
             MemberInput::GiveUp { token } => self.give_up(token),
             MemberInput::Msg { from, msg } if self.links.ignores(from, &msg) => {}
+            MemberInput::Msg { ref msg, .. } if !self.has_space_for(now, msg, out) => {}
             MemberInput::Msg { from, msg } => self.step_core(now, core::Input::Msg { from, msg }, out),
             MemberInput::Peer { from, message } => self.on_peer_message(now, from, message, out),
             MemberInput::PeerGone { peer } => {
@@ -229,10 +230,7 @@ impl Member {
             }
             MemberInput::WriteFailed => self.step_core(now, core::Input::WriteFailed, out),
             MemberInput::Applied { overview, answered } => self.on_applied(now, overview, &answered, out),
-            MemberInput::Persisted { meta } => {
-                self.size_retained_log();
-                self.step_core(now, core::Input::Persisted { meta }, out);
-            }
+            MemberInput::Persisted { meta } => self.on_persisted(now, meta, out),
             MemberInput::SnapshotSent { to, index, ok } => {
                 self.step_core(now, core::Input::SnapshotSent { to, index, ok }, out);
             }
@@ -277,6 +275,7 @@ impl Member {
         self.tick_slowness(now, out);
         if now >= self.space.report_due {
             self.report_space(now, out);
+            self.release_entries(now, out);
         }
         if now >= self.expire_due {
             self.expire_due = now.after(EXPIRE_EVERY_US);
@@ -299,7 +298,10 @@ impl Member {
             PeerMessage::ForwardRefused { number, term, refusal } => {
                 self.on_forward_refused(now, (Token(number), term), refusal, out);
             }
-            PeerMessage::DiskSpace { is_low, is_full } => self.on_space_report(now, from, (is_low, is_full), out),
+            PeerMessage::Capacity(report) => self.on_space_report(now, from, report, out),
+            PeerMessage::DiskSpace { is_low, is_full } => {
+                self.on_space_report(now, from, self.report_of_flags(is_low, is_full), out)
+            }
             PeerMessage::Change { number, expect, change } => {
                 self.on_forwarded_change(now, (from, number), expect, change, out);
             }
@@ -343,6 +345,7 @@ impl Member {
     fn on_installed(&mut self, now: Time, overview: Arc<Overview>, out: &mut Vec<MemberEffect>) {
         let index = overview.applied_index();
         self.overview = overview;
+        self.set_pause(now, None, out);
         self.close_by_snapshot(out);
         self.release_applied_reads(out);
         self.close_decisions(out);

@@ -1,9 +1,9 @@
 //! Enforces the storage quota before a command is appended to the log.
 //!
 //! The leader admits a command only if the quota covers three amounts together: the current state, all admitted
-//! commands that are not applied yet, and the new command. The quota is therefore never exceeded, regardless of
-//! concurrent writes or unfinished compactions. This holds on every member, because identical logs produce states of
-//! identical size.
+//! commands that are not applied yet, and the new command. Puts therefore never exceed the quota, regardless of
+//! concurrent writes or unfinished compactions. Commands that count as adding nothing can, such as a deletion with its
+//! tombstones.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -52,10 +52,14 @@ impl StorageQuota {
         self.size.saturating_add(self.coming).saturating_add(growth) <= self.limit
     }
 
-    /// True if a rejected command still does not fit, or if a leader with a larger quota has grown the state beyond
-    /// this member's quota.
+    /// The lowest limit at which commands would be admitted again.
+    pub fn needed(&self) -> u64 {
+        self.size + self.coming + self.missing.max(1)
+    }
+
+    /// True if a rejected command still does not fit, or if nothing does.
     pub fn is_exceeded(&self) -> bool {
-        self.missing > 0 || self.size > self.limit
+        self.missing > 0 || self.size.max(1) > self.limit
     }
 
     /// Whether any admitted command is not applied yet.
@@ -91,6 +95,7 @@ impl StorageQuota {
     /// down.
     pub fn inherit(&mut self, unapplied: impl IntoIterator<Item = (Index, u64)>) {
         let of = |committed: &VecDeque<(Index, u64)>| committed.iter().map(|(_, growth)| growth).sum::<u64>();
+        self.missing = 0;
         self.coming -= of(&self.committed);
         self.committed = unapplied.into_iter().collect();
         self.coming += of(&self.committed);

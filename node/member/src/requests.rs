@@ -22,10 +22,6 @@ const RETRY_US: (u64, u64) = (20_000, 320_000);
 /// How long a read waits for this member to apply an entry that the client has already seen on another member.
 const ENTRY_WITHIN_US: u64 = 5_000_000;
 
-/// The timeout of a write on a follower that has a full volume and nothing to apply. Such a follower has probably
-/// stopped receiving entries, so it cannot learn the outcome, and its client should try another member.
-const FULL_FOLLOWER_TIMEOUT_US: u64 = 1_000_000;
-
 /// A request that has not finished yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
@@ -263,7 +259,7 @@ impl Member {
     /// Fails the requests that have timed out. Each error indicates whether the request may still take effect.
     pub(crate) fn expire(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let extension_us = self.timeout_extension_us(now);
-        let least_us = self.settings.timeouts.leaderless_us.min(FULL_FOLLOWER_TIMEOUT_US);
+        let least_us = if self.space.is_paused_for_long(now) { 0 } else { self.settings.timeouts.leaderless_us };
         let of_clients = self.requests.range(..Token(OWN_TOKENS));
         let old = of_clients.take_while(|(_, request)| request.since().is_some_and(|at| now.since(at) >= least_us));
         let expired: Vec<(Token, CallError)> =
@@ -280,16 +276,17 @@ impl Member {
         let is_over = waited_us >= self.settings.timeouts.whole_us + extension_us;
         let is_leaderless =
             self.node().leader().is_none() && waited_us >= self.settings.timeouts.leaderless_us + extension_us;
+        let is_paused = self.space.is_paused_for_long(now);
         match request {
             Request::Write(write) if !write.has_caller => None,
-            Request::Write(Write { state: WriteState::Forwarded { term }, .. }) if self.is_full_follower_in(*term) => {
-                (waited_us >= FULL_FOLLOWER_TIMEOUT_US + extension_us).then_some(CallError::Timeout)
+            Request::Write(write) if write.state.sent_in().is_some() => {
+                (is_over || is_paused).then_some(CallError::Timeout)
             }
-            Request::Write(write) if write.state.sent_in().is_some() => is_over.then_some(CallError::Timeout),
+            Request::Write(_) | Request::Read { .. } | Request::ReadFrom { .. } if is_paused => Some(CallError::Paused),
             Request::Write(_) | Request::Read { .. } if is_leaderless => Some(CallError::NoLeader),
             Request::Write(write) if write.met_overload => is_over.then_some(CallError::TooManyRequests),
             Request::Write(_) => is_over.then_some(CallError::Refused(Refusal::NotReady)),
-            Request::ReadFrom { index, .. } => (waited_us >= ENTRY_WITHIN_US)
+            Request::ReadFrom { index, .. } => (waited_us >= ENTRY_WITHIN_US + extension_us)
                 .then_some(CallError::Behind { wanted: *index, applied: self.overview.applied_index() }),
             _ => is_over.then_some(CallError::Timeout),
         }
@@ -359,10 +356,6 @@ impl Member {
                 self.refuse_write(token, ForwardRefusal::TooLarge { limit_bytes }, error, out);
                 continue;
             }
-            if let Some(to) = self.space.successor {
-                self.on_outcome(now, token, RequestOutcome::Refused(Refusal::Transferring { to }), out);
-                continue;
-            }
             if !self.admit_write(now, token, &payload, out) {
                 continue;
             }
@@ -380,9 +373,12 @@ impl Member {
 
     /// Returns whether there is space for a write. Otherwise the write is refused, or retried later.
     fn admit_write(&mut self, now: Time, token: Token, payload: &Bytes, out: &mut Vec<MemberEffect>) -> bool {
-        match self.claim_space(now, token, payload) {
+        match self.claim_space(now, token, payload, out) {
             SpaceVerdict::Fits => return true,
             SpaceVerdict::NoSpace => self.refuse_write(token, ForwardRefusal::NoSpace, CallError::NoSpace, out),
+            SpaceVerdict::AwaitLeader(to) => {
+                self.on_outcome(now, token, RequestOutcome::Refused(Refusal::Transferring { to }), out)
+            }
             SpaceVerdict::AwaitCompaction => match self.requests.get(&token) {
                 Some(Request::ForwardedWrite { .. }) => self.refuse_forward(token, ForwardRefusal::Overloaded, out),
                 _ => self.wait_for_capacity(now, token),
@@ -423,10 +419,8 @@ impl Member {
             }
             _ => return,
         };
-        if !self.admit_write(now, token, &payload, out) {
-            return;
-        }
-        let (term, leader) = (self.node().term(), self.node().leader());
+        // A paused member could not learn the outcome.
+        let (term, leader) = (self.node().term(), self.node().leader().filter(|_| !self.space.is_paused()));
         match (leader, self.requests.get_mut(&token)) {
             (Some(to), Some(Request::Write(write))) => {
                 write.state = WriteState::Forwarded { term };

@@ -92,7 +92,7 @@ pub struct Sizing {
     pub log_bytes_max: u64,
     /// A checkpoint with more obsolete data than this is rewritten.
     pub obsolete_bytes_max: u64,
-    /// With at most this much obsolete data, a checkpoint also fits on a member whose quota the data fills.
+    /// With at most this much obsolete data, a checkpoint also fits on a member with little space beyond the data.
     pub sent_obsolete_bytes_max: u64,
 }
 
@@ -146,7 +146,18 @@ impl Sizing {
     /// The size at which the data stops growing. Beyond it, the volume could not hold the next full checkpoint, and so
     /// deleting keys could not free any space. A full checkpoint of `data_bytes` of data takes `checkpoint_bytes`,
     /// which is less for small keys.
+    ///
+    /// Release 0.5 has no such bound on an explicit quota, so it applies only from cluster version 0.6.
     pub fn growth_limit(&self, data_bytes: u64, checkpoint_bytes: u64) -> u64 {
+        if self.limits.cluster_version < ClusterVersion::V0_6 {
+            self.quota_bytes
+        } else {
+            self.final_growth_limit(data_bytes, checkpoint_bytes)
+        }
+    }
+
+    /// The [`Sizing::growth_limit`] once the cluster version has risen.
+    pub fn final_growth_limit(&self, data_bytes: u64, checkpoint_bytes: u64) -> u64 {
         self.quota_bytes.min(self.data_by_volume.saturating_add(data_bytes.saturating_sub(checkpoint_bytes)))
     }
 
@@ -184,7 +195,7 @@ fn obsolete_bounds(limits: MemberLimits, data_bytes: u64) -> (u64, u64) {
     let sent = (data_bytes / 4).max(least).min(volume / 16);
     // A member of 0.5 holds obsolete data in memory while it loads a checkpoint.
     let tolerated = if limits.cluster_version < ClusterVersion::V0_6 { 0 } else { data_bytes / 4 * 3 };
-    (tolerated.min(borrowable_bytes(volume, data_bytes)).max(sent), sent)
+    (tolerated.min(borrowable_bytes(volume, data_bytes)).max(sent), sent.min(data_bytes / 4 + MIB / 4))
 }
 
 /// Half of the volume's share that the data leaves unused. The other half lets the data grow meanwhile.
@@ -255,8 +266,12 @@ mod tests {
     #[test]
     fn an_explicit_quota_is_kept_but_the_data_stops_where_a_checkpoint_could_not_be_rewritten() {
         let with = |quota| Sizing::of(MemberLimits { quota_bytes: Some(quota), ..pod(3 * GIB, 1000 * MIB) }, 0);
-        assert_eq!((with(5 * GIB).quota_bytes, with(5 * GIB).growth_limit(0, 0)), (5 * GIB, 400 * MIB));
-        assert_eq!(with(5 * GIB).growth_limit(300 * MIB, 100 * MIB), 600 * MIB);
+        assert_eq!((with(5 * GIB).quota_bytes, with(5 * GIB).final_growth_limit(0, 0)), (5 * GIB, 400 * MIB));
+        assert_eq!(with(5 * GIB).final_growth_limit(300 * MIB, 100 * MIB), 600 * MIB);
+        let at = |cluster_version| {
+            Sizing::of(MemberLimits { cluster_version, ..with(5 * GIB).limits }, 0).growth_limit(0, 0)
+        };
+        assert_eq!([ClusterVersion::V0_5, ClusterVersion::V0_6].map(at), [5 * GIB, 400 * MIB]);
         assert_eq!(
             [400 * MIB, 401 * MIB, u64::MAX].map(|quota| with(quota).is_quota_too_large()),
             [false, true, false]

@@ -443,13 +443,9 @@ impl Applier {
     /// much space.
     fn is_due_for_space(&mut self, state: &StateWriter, index: Index) -> bool {
         let (disk, sizing, now) = (&self.shared.disk, self.shared.memory.sizing(), clock::now());
-        let log_bytes_max = match (disk.is_low(), self.has_compacted) {
-            // Even a small checkpoint can release a whole segment.
-            (true, true) => 0,
-            (true, false) => disk.volume().segment_bytes,
-            (false, _) => sizing.checkpoint_after.disk,
-        };
-        if index > self.checkpointed && self.shared.checkpoints.backlog().up_to(index).disk >= log_bytes_max {
+        if index > self.checkpointed
+            && self.shared.checkpoints.backlog().is_due(index, &disk.volume(), &sizing, self.has_compacted)
+        {
             return true;
         }
         let is_too_large = disk.shortfall_bytes() > 0 || self.shared.checkpoints.has_transfer_failed();

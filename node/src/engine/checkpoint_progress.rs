@@ -31,10 +31,6 @@ pub(crate) struct CheckpointProgress {
     has_transfer_failed: AtomicBool,
     is_requested: AtomicBool,
     throttled: Mutex<Duration>,
-    /// The free space that the running checkpoint asks the log to provide.
-    pub(super) wanted_bytes: AtomicU64,
-    /// The log must not wait before it has reached this index, because a checkpoint that fits is waiting for it.
-    pub(super) awaited_index: AtomicU64,
 }
 
 impl CheckpointProgress {
@@ -136,8 +132,9 @@ impl CheckpointProgress {
 
 #[cfg(test)]
 mod tests {
-    use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan, VolumeUse};
+    use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan};
     use quorate_member::sizing::{ClusterVersion, MemberLimits};
+    use quorate_member::volume::VolumeUse;
 
     use super::*;
 

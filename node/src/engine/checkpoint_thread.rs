@@ -5,12 +5,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use anyhow::Result;
-use quorate_datadir::checkpoints::{Checkpoint, Snapshots};
-use quorate_datadir::durable_file;
+use quorate_datadir::checkpoints::{Checkpoint, MissingSpace, Snapshots, SpaceLoan};
 use quorate_datadir::files::MemberFiles;
 use quorate_member::MemberInput;
-use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan, VolumeUse};
-use quorate_process::size;
+use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan};
 use quorate_raft::types::Index;
 use quorate_state::KeyValue;
 
@@ -50,14 +48,15 @@ pub(crate) fn run(inputs: &Receiver<Checkpoint>, inbox: &Inbox, apply: &Sender<A
             tracing::warn!("cannot remove an abandoned snapshot transfer: {error:#}");
         }
         let kept = UnwrittenChanges { since: checkpoint.since, index: meta.index, changes: checkpoint.changes.clone() };
-        let written = match await_log_and_space(snapshots, &checkpoint, shared) {
+        let mut loan = SpaceLoan::default();
+        let written = match await_log_and_space(snapshots, &checkpoint, &mut loan, shared) {
             Ok(Some(CheckpointPlan::Full)) => snapshots.rewrite(checkpoint).inspect(|_| progress.note_transfer(false)),
             Ok(Some(_)) => snapshots.write(checkpoint),
             Ok(None) => return,
             Err(error) => Err(error),
         };
         progress.set_running(None);
-        progress.wanted_bytes.store(0, Ordering::Relaxed);
+        drop(loan);
         let has_failed = written.is_err();
         has_rewrite_failed = has_failed && needs_rewrite(&shared.files);
         progress.is_failure_of_disk.store(written.as_ref().is_err_and(|error| !is_shortage(error)), Ordering::Relaxed);
@@ -106,15 +105,12 @@ fn next_checkpoint(
     }
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("it needs {} more than is free", size(self.0))]
-struct MissingSpace(u64);
-
 /// Decides whether the checkpoint is full or incremental, and waits until it can be written. Returns `None` if the
 /// process is exiting.
 fn await_log_and_space(
     snapshots: &Snapshots,
     checkpoint: &Checkpoint,
+    loan: &mut SpaceLoan,
     shared: &Shared,
 ) -> Result<Option<CheckpointPlan>> {
     let (progress, index, pace) = (&shared.checkpoints, checkpoint.meta.index, checkpoint.pace.clone());
@@ -123,23 +119,11 @@ fn await_log_and_space(
         |expected_bytes| progress.set_running(Some(RunningCheckpoint { index, expected_bytes, pace: pace.clone() }));
     let (plan, bytes) = loop {
         let costs = CheckpointCosts { log_bytes: progress.backlog().up_to(index).disk, ..costs };
-        let (retiring_bytes, free_bytes) = (snapshots.retiring_bytes(), shared.memory.volume_free_bytes());
-        let volume = VolumeUse { free_bytes, retiring_bytes, ..shared.disk.volume() };
-        match costs.plan(&volume, &progress.sizing_of_rewrites(shared.memory.sizing())) {
+        match snapshots.plan(loan, |volume| costs.plan(volume, &progress.sizing_of_rewrites(shared.memory.sizing()))) {
             CheckpointPlan::NoSpace(bytes) => return Err(MissingSpace(bytes).into()),
             _ if shared.is_ending() || shared.files.is_gone() => return Ok(None),
-            _ if shared.status.load().raft.durable < index => progress.awaited_index.store(index, Ordering::Relaxed),
-            CheckpointPlan::AwaitSpace(bytes) => {
-                expect(bytes);
-                progress.wanted_bytes.store(bytes.saturating_sub(retiring_bytes), Ordering::Relaxed);
-                // The file is briefly absent while another thread uses its space for a small file.
-                if volume.reserved_bytes + retiring_bytes == 0
-                    && let Err(error) = durable_file::release_checkpoint_reserve(&shared.files.dir)
-                    && error.kind() != std::io::ErrorKind::NotFound
-                {
-                    return Err(error.into());
-                }
-            }
+            _ if shared.status.load().raft.durable < index => {}
+            CheckpointPlan::AwaitSpace(bytes) => expect(bytes),
             plan @ CheckpointPlan::Incremental => break (plan, costs.incremental_bytes.unwrap_or_default()),
             plan @ CheckpointPlan::Full => {
                 break (plan, costs.full_bytes.saturating_sub(snapshots.reusable_bytes(checkpoint)));
@@ -148,8 +132,6 @@ fn await_log_and_space(
         std::thread::sleep(POLL);
     };
     expect(bytes);
-    // The log need not provide more space, but must not take back what it has provided.
-    progress.wanted_bytes.fetch_min(1, Ordering::Relaxed);
     Ok(Some(plan))
 }
 

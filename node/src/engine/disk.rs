@@ -1,12 +1,15 @@
 //! Disk and quota status, for admission control and monitoring. The driver and the services act on these values.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock, mpsc};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 
+use arc_swap::{ArcSwap, ArcSwapOption};
 use quorate_datadir::check::DirectoryDamage;
-use quorate_log::{LogError, VolumeSpace};
-use quorate_member::checkpointing::VolumeUse;
+use quorate_datadir::usage::DirectoryUsage;
+use quorate_log::LogError;
+use quorate_member::GrowthLimits;
+use quorate_member::volume::{LogPressure, VolumeUse};
 use quorate_process::locked;
 use quorate_raft::types::SnapshotMeta;
 
@@ -23,11 +26,11 @@ type AskedChore = (LogChore, mpsc::Sender<Result<(), LogError>>);
 /// Disk status, written by the log thread and the check of the data directory.
 #[derive(Debug, Default)]
 pub struct DiskHealth {
-    free_bytes: AtomicU64,
-    reserved_bytes: AtomicU64,
-    pub(super) checkpoint_reserve_bytes: AtomicU64,
-    segment_bytes: AtomicU64,
-    log_bytes: AtomicU64,
+    volume: ArcSwap<VolumeUse>,
+    /// See [`quorate_member::OwnSpace::is_log_blocked`].
+    pub(super) is_log_blocked: AtomicBool,
+    /// Measured only while space is short.
+    pub(crate) usage: ArcSwapOption<DirectoryUsage>,
     shortfall_bytes: AtomicU64,
     is_low: AtomicBool,
     /// This member is the leader and rejects writes that add data.
@@ -46,19 +49,18 @@ pub struct DiskHealth {
 }
 
 impl DiskHealth {
-    pub(crate) fn note(&self, space: VolumeSpace) {
-        self.free_bytes.store(space.free_bytes, Ordering::Relaxed);
-        self.reserved_bytes.store(space.reserved_bytes, Ordering::Relaxed);
-        self.segment_bytes.store(space.segment_bytes, Ordering::Relaxed);
-        self.log_bytes.store(space.log_bytes, Ordering::Relaxed);
-        let was_low = self.is_low.swap(space.is_low, Ordering::Relaxed);
-        if space.is_low && !was_low {
+    pub(super) fn note(&self, space: VolumeUse, is_log_blocked: bool) {
+        self.volume.store(Arc::new(space));
+        self.is_log_blocked.store(is_log_blocked, Ordering::Relaxed);
+        let is_low = space.is_low() || is_log_blocked;
+        let was_low = self.is_low.swap(is_low, Ordering::Relaxed);
+        if is_low && !was_low {
             tracing::warn!(
                 free_bytes = space.free_bytes,
                 reserved_bytes = space.reserved_bytes,
                 "the volume is nearly full: as leader, this member hands over or rejects puts; deletes, compaction, reads and votes continue"
             );
-        } else if was_low && !space.is_low {
+        } else if was_low && !is_low {
             tracing::info!(free_bytes = space.free_bytes, "the volume has free space again: puts are accepted");
         }
     }
@@ -72,20 +74,13 @@ impl DiskHealth {
         }
     }
 
-    /// The last measurement of the volume, without the checkpoints that are being removed.
+    /// The last measurement of the volume.
     pub(super) fn volume(&self) -> VolumeUse {
-        let segment_bytes = self.segment_bytes.load(Ordering::Relaxed);
-        VolumeUse {
-            free_bytes: self.free_bytes(),
-            reserved_bytes: self.reserved_bytes(),
-            checkpoint_reserve_bytes: self.checkpoint_reserve_bytes.load(Ordering::Relaxed),
-            retiring_bytes: 0,
-            segment_bytes,
-        }
+        **self.volume.load()
     }
     /// The size of the log on disk.
     pub fn log_bytes(&self) -> u64 {
-        self.log_bytes.load(Ordering::Relaxed)
+        self.volume().log_bytes
     }
     /// The space that is missing for the next full checkpoint and the log.
     pub fn shortfall_bytes(&self) -> u64 {
@@ -93,11 +88,11 @@ impl DiskHealth {
     }
     /// Free bytes on the log's volume.
     pub fn free_bytes(&self) -> u64 {
-        self.free_bytes.load(Ordering::Relaxed)
+        self.volume().free_bytes
     }
     /// Bytes preallocated for votes and for operations that free space.
     pub fn reserved_bytes(&self) -> u64 {
-        self.reserved_bytes.load(Ordering::Relaxed)
+        self.volume().reserved_bytes
     }
     /// Whether space is too low to accept writes that add data.
     pub fn is_low(&self) -> bool {
@@ -150,11 +145,13 @@ impl DiskHealth {
 /// Whether the cluster is out of space, for alarms and metrics.
 #[derive(Debug, Default)]
 pub struct Fullness {
-    /// Whether this member's quota or memory is exhausted. On the leader, it is also true if another member is out of
-    /// space.
+    /// See [`GrowthLimits::is_full`].
     here: AtomicBool,
     /// The leader reports that it is out of space.
     at_leader: AtomicBool,
+    pressure: AtomicU8,
+    /// Held by the one command that is being rationed.
+    pub(super) ration_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Fullness {
@@ -164,7 +161,17 @@ impl Fullness {
     pub fn is_at_leader(&self) -> bool {
         self.at_leader.load(Ordering::Relaxed)
     }
-    pub(crate) fn note(&self, here: bool, at_leader: bool) {
+    /// See [`GrowthLimits::pressure`].
+    pub(crate) fn pressure(&self) -> LogPressure {
+        LogPressure::ALL[usize::from(self.pressure.load(Ordering::Relaxed))]
+    }
+    /// Whether the log is so short of space that periodic writes must stop.
+    pub(crate) fn is_rationing(&self) -> bool {
+        self.pressure() > LogPressure::None
+    }
+    pub(crate) fn note(&self, limits: GrowthLimits) {
+        let (here, at_leader) = (limits.is_full, limits.is_leader_full);
+        self.pressure.store(limits.pressure as u8, Ordering::Relaxed);
         let was = self.here.swap(here, Ordering::Relaxed) | self.at_leader.swap(at_leader, Ordering::Relaxed);
         if (here || at_leader) && !was {
             tracing::warn!(

@@ -9,7 +9,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use quorate_member::rationing::{RationVerdict, judge_at_once};
 use quorate_member::slowness::TIMEOUT_EXTENSION_US_MAX;
+use quorate_member::volume::LogPressure;
 use quorate_member::{MemberInput, ReadLevel, ReplicationDemand, ReplicationReport, encode_proposal};
 use quorate_raft::RoleName;
 use quorate_raft::io::{Change, ReadMode};
@@ -18,6 +20,7 @@ use quorate_state::{Applied, Command, Overview, PendingWrite, View};
 use tokio::sync::{broadcast, oneshot};
 
 use super::check_results::CheckResults;
+use super::rationing::Ration;
 use super::status::KeyChanges;
 use super::waiters::{Answered, GiveUp};
 use crate::engine::disk::{DiskHealth, Fullness};
@@ -128,16 +131,24 @@ impl Handle {
     }
 
     /// Proposes `command`, and returns its result once it is applied on this member. This member need not be the
-    /// leader.
+    /// leader. On full volumes, a command that changes nothing is answered without a log entry.
     pub async fn propose(&self, command: &Command) -> Result<Applied, CallError> {
-        self.propose_as(self.next_token(), command).await
+        match self.ration(command).await? {
+            Ration::Granted { _turn } => self.propose_as(self.next_token(), command).await,
+            Ration::Unneeded(applied) => Ok(*applied),
+        }
     }
 
     async fn propose_as(&self, token: Token, command: &Command) -> Result<Applied, CallError> {
-        let admitted = self.shared.memory.admit(command.growth(&|_| 0));
-        let _admitted =
-            tokio::time::timeout(self.request_timeout(), admitted).await.map_err(|_| CallError::TooManyRequests)?;
+        let admit = async |bytes| {
+            tokio::time::timeout(self.request_timeout(), self.shared.memory.admit(bytes))
+                .await
+                .map_err(|_| CallError::TooManyRequests)
+        };
+        let admitted = admit(command.growth(&|_| 0)).await?;
         let payload = encode_proposal(self.shared.identity.member_id, token, command);
+        // A large command that adds little data takes as much of the log's reserve.
+        let _admitted = if admitted.is_some() { admitted } else { admit(payload.len() as u64).await? };
         let receiver = self.shared.waiters.expect(token)?;
         let _give_up = GiveUp { waiters: &self.shared.waiters, inbox: &self.inbox, token };
         self.inbox.send(MemberInput::Write { token, payload })?;
@@ -146,7 +157,13 @@ impl Handle {
 
     /// Proposes the commands together and in order, and returns their results. After a leader change, the commands may
     /// reach the log in a different order. After an error, any of the commands may still take effect.
+    ///
+    /// On full volumes, they are rationed only as far as [`judge_at_once`] decides.
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Result<Vec<Applied>, CallError> {
+        let pressure = self.fullness().pressure();
+        if commands.iter().any(|command| judge_at_once(command, pressure) == Some(RationVerdict::NoSpace)) {
+            return Err(CallError::NoSpace);
+        }
         let mut waiting = Vec::with_capacity(commands.len());
         for command in commands {
             let token = self.next_token();
@@ -170,6 +187,12 @@ impl Handle {
         demand: &ReplicationDemand,
         timeout: Duration,
     ) -> Result<Applied, CallError> {
+        let ration = match self.ration(&write).await? {
+            Ration::Unneeded(applied) => return Ok(*applied),
+            // A write that is rolled back removes nothing, and can be repeated without end.
+            _ if self.fullness().pressure() == LogPressure::Critical => return Err(CallError::NoSpace),
+            granted => granted,
+        };
         let (kept, token) = (self.next_token(), self.next_token());
         let decided = self.shared.waiters.expect(token)?;
         let _give_up = GiveUp { waiters: &self.shared.waiters, inbox: &self.inbox, token };
@@ -190,6 +213,7 @@ impl Handle {
                 }),
             )
             .await?;
+        drop(ration);
         if applied.outcome.is_err() {
             return Ok(applied);
         }

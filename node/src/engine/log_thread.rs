@@ -1,14 +1,13 @@
 //! The thread that writes and flushes the log. During each flush, the driver fills the next batch.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use quorate_datadir::durable_file;
-use quorate_log::{Disk, ErrorVerdict, Log, LogError, VolumeSpace};
+use quorate_datadir::usage::DirectoryUsage;
+use quorate_log::{Disk, ErrorVerdict, Log, LogError};
 use quorate_member::MemberInput;
-use quorate_member::checkpointing::VolumeUse;
 use quorate_member::sizing::LogBytes;
 use quorate_raft::RoleName;
 use quorate_raft::types::{Record, Time, WriteSeq};
@@ -46,15 +45,12 @@ fn fitting_count(records: &Batch, segment_bytes: u64) -> usize {
 }
 
 /// Measures the volume, and publishes the result.
-fn measure<D: Disk>(log: &mut Log<D>, shared: &Shared) -> Result<(), LogError> {
-    // The space of unfinished and replaced checkpoints will be free for the next one.
-    let transient_bytes = || shared.files.snapshots.retiring_bytes() + shared.checkpoints.written_bytes();
-    let before = transient_bytes();
-    let space = log.space()?;
-    let is_low = space.is_low || shared.checkpoints.is_blocked(&shared.memory.sizing());
-    shared.disk.note(VolumeSpace { is_low: is_low || shared.memory.lacks_inodes(), ..space });
-    if !shared.files.snapshots.is_receiving() {
-        let volume = VolumeUse { retiring_bytes: transient_bytes().max(before), ..shared.disk.volume() };
+pub(crate) fn measure<D: Disk>(log: &mut Log<D>, shared: &Shared) -> Result<(), LogError> {
+    let snapshots = &shared.files.snapshots;
+    let (volume, lacks_inodes) =
+        (snapshots.measure(log, || shared.checkpoints.written_bytes())?, shared.memory.lacks_inodes());
+    shared.disk.note(volume, lacks_inodes || shared.checkpoints.is_blocked(&shared.memory.sizing()));
+    if !snapshots.is_receiving() {
         shared.disk.note_shortfall(volume.shortfall(shared.memory.full_checkpoint_bytes()));
     }
     Ok(())
@@ -75,6 +71,7 @@ pub(crate) fn run<D: Disk>(
         sizes_segments,
         quiet: QUIET,
         measured: Time(0),
+        surveyed: Time(0),
         measured_segments: 0,
         measure_at_bytes: 0,
     };
@@ -93,6 +90,8 @@ struct LogThread<'a, D> {
     /// How long the thread waits for a batch before it does idle work.
     quiet: Duration,
     measured: Time,
+    /// When the costly measurements of a short volume were last taken.
+    surveyed: Time,
     measured_segments: usize,
     /// The value of [`Log::consumed_bytes`] at which the next measurement is due.
     measure_at_bytes: u64,
@@ -128,6 +127,10 @@ impl<D: Disk> LogThread<'_, D> {
             if !self.append(&batch)? || !self.shared.files.ends.log.publish(self.log.durable_end()) {
                 return self.log.seal_tail();
             }
+            // The driver admits entries by the space that is left, so it must not learn of a write before its cost.
+            if self.shared.disk.is_low() {
+                self.measure()?;
+            }
             inbox.post(MemberInput::Written { upto });
             // Do this work after acknowledging the batch, so that it can delay only the next batch.
             self.log.prepare_next_segment()?;
@@ -158,11 +161,8 @@ impl<D: Disk> LogThread<'_, D> {
     /// space.
     fn must_await_checkpoint(&self, batch: &Batch) -> bool {
         let (shared, sizing) = (self.shared, self.shared.memory.sizing());
-        // A leader that refuses puts sends only small entries, among them the deletions that free space.
-        let is_blocked = || shared.checkpoints.is_blocked(&sizing) && !shared.fullness.is_at_leader();
-        (shared.checkpoints.is_outrun(&sizing) || is_blocked())
+        shared.checkpoints.is_outrun(&sizing)
             && batch.iter().all(|(_, record)| matches!(record, Record::Append(_)))
-            && self.log.last_index() >= shared.checkpoints.awaited_index.load(Ordering::Relaxed)
             && shared.status.load().raft.role != RoleName::Leader
             && !shared.is_ending()
     }
@@ -186,21 +186,24 @@ impl<D: Disk> LogThread<'_, D> {
         (self.measured, self.measured_segments) = (clock::now(), self.log.segment_count());
         self.measure_at_bytes = self.log.consumed_bytes() + self.shared.disk.volume().segment_bytes / 8;
         self.log.check_files()?;
-        let wanted_bytes = self.shared.checkpoints.wanted_bytes.load(Ordering::Relaxed);
-        self.log.lend_space(wanted_bytes)?;
         if self.sizes_segments {
             self.log.grow_segments(self.shared.memory.sizing().segment_bytes)?;
         }
-        measure(&mut self.log, self.shared)?;
-        if wanted_bytes == 0 && self.shared.disk.free_bytes() >= 2 * durable_file::RESERVE_FILE_BYTES {
-            durable_file::reserve_space(&self.shared.files.dir);
+        let disk = &self.shared.disk;
+        let (is_short, is_due) =
+            (|| disk.is_low() || disk.shortfall_bytes() > 0, self.measured.since(self.surveyed) >= MEASURE_EVERY_US);
+        if is_due && is_short() {
+            self.log.reclaim_space();
         }
-        let reserve_bytes = durable_file::checkpoint_reserve_bytes(&self.shared.files.dir);
-        self.shared.disk.checkpoint_reserve_bytes.store(reserve_bytes, Ordering::Relaxed);
+        measure(&mut self.log, self.shared)?;
+        if is_due || is_short() != disk.usage.load().is_some() {
+            disk.usage.store(is_short().then(|| Arc::new(DirectoryUsage::of(&self.shared.files.dir))));
+            self.surveyed = clock::now();
+        }
         Ok(())
     }
 
-    /// Appends a batch, and retries while the volume is full. Retrying is safe because a rejected batch has no effect.
+    /// Appends a batch, and retries while the volume is full.
     /// During the retries, the member sees a stalled disk, and a leader hands over if the others have space. Heartbeats
     /// and reads continue. Returns false if the process is exiting.
     fn append(&mut self, batch: &[(WriteSeq, Record)]) -> Result<bool, LogError> {
@@ -217,13 +220,8 @@ impl<D: Disk> LogThread<'_, D> {
                     self.measure()?;
                     // Removing an obsolete segment may free enough space.
                     self.log.do_background_work()?;
-                    // A single record can need a segment that is larger than either preallocated file.
-                    let volume = self.shared.disk.volume();
-                    if let LogError::NoSpace { wanted_bytes, .. } = error
-                        && (volume.segment_bytes + 1..=volume.free_bytes.saturating_add(volume.reserved_bytes))
-                            .contains(&wanted_bytes)
-                    {
-                        self.log.lend_space(wanted_bytes)?;
+                    if batch.iter().any(|(_, record)| matches!(record, Record::HardState(_))) {
+                        durable_file::release_space(&self.shared.files.dir);
                     }
                     std::thread::sleep(NO_SPACE_PAUSE);
                     if self.shared.is_ending() {

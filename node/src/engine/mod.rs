@@ -12,6 +12,7 @@ pub mod handle;
 pub(crate) mod journal;
 pub(crate) mod leader_watch;
 pub(crate) mod log_thread;
+mod rationing;
 mod shared;
 pub(crate) mod stages;
 pub(crate) mod status;
@@ -19,6 +20,7 @@ pub(crate) mod status;
 mod tests;
 pub(crate) mod timeline;
 mod transaction_notices;
+pub(crate) mod upgrade_denials;
 pub(crate) mod waiters;
 
 #[cfg(test)]

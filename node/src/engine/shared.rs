@@ -20,6 +20,7 @@ use super::transaction_notices::TransactionNotice;
 use super::waiters::{REQUESTS_WAITING_MAX, Waiters};
 use crate::engine::apply_time::SharedApplyTime;
 use crate::engine::disk::{DiskHealth, Fullness};
+use crate::engine::upgrade_denials::UpgradeDenials;
 use crate::mailbox::channels::EventBatch;
 use crate::system::durations::Durations;
 use crate::system::memory::Memory;
@@ -54,6 +55,7 @@ pub(crate) struct SharedParts {
     pub checkpoints: CheckpointProgress,
     pub memory: Memory,
     pub fullness: Fullness,
+    pub upgrade_denials: UpgradeDenials,
     /// Notified after each apply batch while a compaction is unfinished.
     pub compacting: tokio::sync::Notify,
     /// The driver holds a clone of this while it runs, so the reference count shows whether it has ended.
@@ -142,6 +144,7 @@ impl Shared {
             checkpoints: CheckpointProgress::default(),
             memory: Memory::open(volume, 0),
             fullness: Fullness::default(),
+            upgrade_denials: UpgradeDenials::default(),
             compacting: tokio::sync::Notify::new(),
             ending: Arc::default(),
             initialized: tokio::sync::watch::Sender::new(true),

@@ -8,7 +8,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use futures::future::join_all;
 use quorate_raft::RoleName;
 use quorate_state::Command;
 use tokio::time::{Instant, sleep};
@@ -19,6 +18,8 @@ use crate::engine::handle::Handle;
 /// The number of compaction commands that are proposed together. Together they discard a few thousand changes in a few
 /// milliseconds.
 const STEPS_AT_ONCE: usize = 16;
+/// On a full volume, the steps must share the blocks of the log.
+const STEPS_WHILE_FULL: usize = 64;
 /// The number of compaction commands that are proposed together while clients are writing. More commands would make the
 /// leader appear to be under load, so it would delay even a single client's write to fill a batch.
 const STEPS_WHILE_BUSY: usize = 2;
@@ -118,11 +119,14 @@ pub(crate) async fn finish(handle: Handle) {
         let mut pace = CompactionPace { revision: handle.overview().revision(), written: Instant::now() };
         while handle.view().compaction_pending() {
             let overview = handle.overview();
-            let (steps, pause) = pace.round(Instant::now(), overview.revision());
+            let (steps, pause) = if handle.fullness().is_rationing() {
+                (STEPS_WHILE_FULL, None)
+            } else {
+                pace.round(Instant::now(), overview.revision())
+            };
             let again = Command::Compact { revision: overview.compact_revision() };
             let may_step = leads(&handle) && overview.catalog().site().frees_compacted_versions();
-            let are_done =
-                may_step && join_all((0..steps).map(|_| handle.propose(&again))).await.iter().all(Result::is_ok);
+            let are_done = may_step && handle.propose_all(&vec![again; steps]).await.is_ok();
             if !are_done {
                 sleep(LEAD_POLL).await;
             } else if let Some(pause) = pause {

@@ -125,7 +125,9 @@ impl LeaseManager {
         }
         let decide = |lessor: &mut Lessor| {
             let mut commands = lessor.expire(EXPIRIES_PER_CHECK);
-            commands.extend(std::iter::from_fn(|| lessor.note()).take(REMAINDER_COMMANDS_PER_CHECK));
+            // Without these records, a lease only lasts longer after a leader change.
+            let records = if self.handle.fullness().is_rationing() { 0 } else { REMAINDER_COMMANDS_PER_CHECK };
+            commands.extend(std::iter::from_fn(|| lessor.note()).take(records));
             commands
         };
         let Some(commands) = self.as_leader(decide).await else { return };

@@ -45,8 +45,10 @@ use crate::engine::disk;
 use crate::engine::driver;
 use crate::engine::handle::{EVENT_BATCHES_BUFFERED, Handle, Identity, NodeStatus, Shared, SharedParts};
 use crate::engine::leader_watch::LeaderWatch;
+use crate::engine::log_thread;
 use crate::engine::stages::StageTimes;
 use crate::engine::status::KeyChanges;
+use crate::engine::upgrade_denials::UpgradeDenials;
 use crate::engine::waiters::Waiters;
 use crate::features::disk_check::{DiskCheck, checkpoint_for_peer};
 use crate::features::leases::LeaseService;
@@ -105,7 +107,9 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let ending = Arc::new(());
     let shared = Arc::new(origin.shared(&node, state.reader(), checkpoints, &ending)?);
     // A member that restarts on a full volume must refuse its first put.
-    shared.disk.note(quorate_log::VolumeSpace { is_low: volume.is_low || shared.memory.lacks_inodes(), ..volume });
+    opened.files.snapshots.reserve_for_deletion(&state.reader().view());
+    log_thread::measure(&mut opened.log, &shared)?;
+    let origin = Origin { args: &args, opened: &opened, boot_nonce, starting_point };
     let is_activated = shared.status.load().is_activated;
     let local = Arc::new(origin.local(&node, &inbox, &shared, &tls)?);
     let member = Member::new(node, state.reader(), origin.settings(&shared));
@@ -278,6 +282,7 @@ impl Origin<'_> {
             checkpoints,
             memory,
             fullness: disk::Fullness::default(),
+            upgrade_denials: UpgradeDenials::default(),
             compacting: tokio::sync::Notify::new(),
             ending: ending.clone(),
             initialized: tokio::sync::watch::Sender::new(false),

@@ -66,7 +66,12 @@ impl Threads<'_> {
         {
             let shared = self.shared.clone();
             spawn("memory", move || {
-                memory::watch(&shared.memory, &shared.state, || shared.is_ending(), || *shared.resting.borrow())
+                let view = || {
+                    let view = shared.state.view();
+                    shared.files.snapshots.reserve_for_deletion(&view);
+                    view
+                };
+                memory::watch(&shared.memory, view, || shared.is_ending(), || *shared.resting.borrow())
             })?;
         }
         let log = {

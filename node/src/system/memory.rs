@@ -19,7 +19,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use quorate_member::sizing::{MEMORY_BYTES_MIN, MemberLimits, Sizing};
 use quorate_process::{locked, size};
-use quorate_state::{ClusterVersion, StateReader, View};
+use quorate_state::{ClusterVersion, View};
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::SemaphorePermit;
 
@@ -156,20 +156,22 @@ impl Memory {
         self.growth_limit().min(self.sizing.load().data_by_memory)
     }
 
+    /// The limit that the data will have once the cluster version has risen, if that is lower than the current one.
+    pub(crate) fn data_limit_after_upgrade(&self) -> Option<u64> {
+        let data = locked(&self.data);
+        Some(self.sizing().final_growth_limit(data.size_bytes, data.full_checkpoint_bytes))
+            .filter(|bytes| *bytes < self.data_limit())
+    }
+
     /// The size of a full checkpoint of the recent state.
     pub(crate) fn full_checkpoint_bytes(&self) -> u64 {
         locked(&self.data).full_checkpoint_bytes
     }
 
-    /// The space on the data volume that is free now.
-    pub(crate) fn volume_free_bytes(&self) -> u64 {
-        rustix::fs::statvfs(&self.volume).map_or(u64::MAX, |volume| volume.f_bavail.saturating_mul(volume.f_frsize))
-    }
-
     /// The used and the total inodes of the data volume, or `None` if its file system reports no limit.
     pub(crate) fn volume_inodes(&self) -> Option<(u64, u64)> {
         let volume = rustix::fs::statvfs(&self.volume).ok()?;
-        (volume.f_files > 0).then_some((volume.f_files.saturating_sub(volume.f_favail), volume.f_files))
+        inode_usage(volume.f_files, volume.f_favail)
     }
 
     /// Whether the data volume has so few free inodes that it counts as full.
@@ -284,6 +286,11 @@ impl Memory {
     }
 }
 
+/// A file system without a limit reports no inodes at all, or, like CephFS, more free ones than it has.
+fn inode_usage(total: u64, free: u64) -> Option<(u64, u64)> {
+    Some((total.checked_sub(free)?, total)).filter(|_| total > 0)
+}
+
 /// Whether memory is low. After memory has become low, it counts as low until 1.5 times the reserve is free. This keeps
 /// the result from changing with every put.
 fn is_low(was_low: bool, used: u64, allowed: u64, reserve: u64) -> bool {
@@ -304,7 +311,12 @@ pub(crate) fn shortage_probe() -> impl Fn(u64) -> bool + Sync {
 }
 
 /// Refreshes the limits and the sizing periodically until the member stops.
-pub(crate) fn watch(memory: &Memory, state: &StateReader, is_ending: impl Fn() -> bool, is_resting: impl Fn() -> bool) {
+pub(crate) fn watch(
+    memory: &Memory,
+    view: impl Fn() -> Arc<View>,
+    is_ending: impl Fn() -> bool,
+    is_resting: impl Fn() -> bool,
+) {
     let mut was_near_limit = None;
     while !is_ending() {
         let is_near_limit = memory.is_near_limit();
@@ -312,7 +324,7 @@ pub(crate) fn watch(memory: &Memory, state: &StateReader, is_ending: impl Fn() -
             memory.configure_allocator();
         }
         std::thread::sleep(if is_resting() && !memory.is_low() { RESTING_SURVEY_EVERY } else { SURVEY_EVERY });
-        memory.note_data(&state.view());
+        memory.note_data(&view());
         memory.survey();
     }
 }
@@ -393,16 +405,22 @@ mod tests {
                 ("proc/self/cgroup", "0::/pods/member\n"),
                 ("proc/self/mountinfo", V2),
                 ("sys/fs/cgroup/pods/member/memory.max", "max\n"),
-                (&format!("sys/fs/cgroup/{limited}/memory.max"), "3145728000\n"),
+                (&format!("sys/fs/cgroup/{limited}"), "3145728000\n"),
             ];
             let root = machine(&files);
             let memory = Memory::open_at(root.path(), root.path(), 0);
             memory.note_cluster_version(version);
             memory.sizing().data_by_memory / MIB
         };
-        assert_eq!(quota_mib("pods/member", ClusterVersion::V0_6), 1800);
-        assert_eq!(quota_mib("pods/member", ClusterVersion::V0_5), 1000);
-        assert_eq!(quota_mib("pods", ClusterVersion::V0_6), 1000);
+        assert_eq!(quota_mib("pods/member/memory.max", ClusterVersion::V0_6), 1800);
+        assert_eq!(quota_mib("pods/member/memory.max", ClusterVersion::V0_5), 1000);
+        assert_eq!(quota_mib("pods/memory.max", ClusterVersion::V0_6), 1000);
+        assert_eq!(quota_mib("pods/member/memory.high", ClusterVersion::V0_6), 1800);
+    }
+
+    #[test]
+    fn a_file_system_with_more_free_inodes_than_inodes_has_no_limit() {
+        assert_eq!([inode_usage(0, 0), inode_usage(9, u64::MAX), inode_usage(9, 2)], [None, None, Some((7, 9))]);
     }
 
     #[tokio::test]

@@ -14,7 +14,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use quorate_datadir::checkpoints::{
-    Chain, IncomingSnapshot, NoMemoryToLoad, PushError, RunFile, RunReader, Snapshots, Staged, is_undecodable,
+    Chain, IncomingSnapshot, MissingSpace, NoMemoryToLoad, PushError, RunFile, RunReader, Snapshots, Staged,
+    is_undecodable,
 };
 use quorate_datadir::versions::why_undecodable;
 use quorate_log::DiskPath;
@@ -225,10 +226,22 @@ pub(super) async fn receive(
 
 /// Logs why this member cannot store a snapshot, because the sender sees only a closed connection.
 fn not_stored(error: anyhow::Error) -> anyhow::Error {
-    if error.root_cause().is::<std::io::Error>() {
+    if error.root_cause().is::<std::io::Error>() || error.is::<MissingSpace>() {
         tracing::error!("cannot store a received snapshot: {error:#}");
     }
     error
+}
+
+/// Blocks until the snapshot fits on the volume. If it cannot, this removes the part that has arrived.
+fn await_space(mut incoming: IncomingSnapshot) -> Result<IncomingSnapshot> {
+    for _ in 0..TIMEOUT.as_millis() / PAUSE.as_millis() {
+        match incoming.claim_space() {
+            Ok(true) => return Ok(incoming),
+            Ok(false) => std::thread::sleep(PAUSE),
+            Err(missing) => return incoming.discard().and(Err(missing.into())),
+        }
+    }
+    bail!("no space was freed for the snapshot within {} s", TIMEOUT.as_secs())
 }
 
 /// Receives and loads a snapshot that reaches `index_min`. Also returns the sender's term.
@@ -246,7 +259,9 @@ pub(super) async fn stage(
     ensure!(index >= index_min, "its checkpoint ends at index {index}, before index {index_min}");
     let mut incoming = {
         let snapshots = snapshots.clone();
-        spawn_blocking(move || IncomingSnapshot::begin(&snapshots, meta, runs)).await?.map_err(not_stored)?
+        spawn_blocking(move || IncomingSnapshot::begin(&snapshots, meta, runs).and_then(await_space))
+            .await?
+            .map_err(not_stored)?
     };
     tracing::info!(%from, index, have = incoming.have(), "receiving a snapshot");
     let mut asked = 0;

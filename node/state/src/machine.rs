@@ -14,12 +14,12 @@ use crate::model::response::{Event, Response};
 use crate::model::restore::{RestoreImage, RestorePlan};
 use crate::model::transaction::{TransactionAnswer, TransactionCommand};
 pub use crate::rules::compaction::COMPACTION_STEP;
-use crate::rules::execute::authorize_and_execute;
+use crate::rules::execute::{Executed, authorize_and_execute};
 use crate::snapshot::{self, RestoreError, Restorer};
 use crate::storage::catalog::Catalog;
 use crate::storage::state::State;
 use crate::storage::store::{Store, TreeStore};
-use crate::view::{Overview, View};
+use crate::view::{Overview, StoreSummary, View};
 
 /// The result of applying one entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -79,11 +79,7 @@ impl<S: Store> Machine<S> {
         let (revision_before, was_freeing) = (state.revision, state.catalog.site().frees_compacted_versions());
         let (outcome, events) = match command {
             None => (Ok(Response::Nothing { revision: state.revision }), Vec::new()),
-            Some(Command::Replica(command)) => state.apply_replica_command(command, snapshot::load_seed),
-            Some(command) => match state.catalog.site().require_primary() {
-                Err(refusal) if !command.is_site_local() => (Err(StateError::Replica(refusal)), Vec::new()),
-                _ => authorize_and_execute(state, command),
-            },
+            Some(command) => run(state, command),
         };
         if was_freeing && state.catalog.site().frees_compacted_versions() {
             state.forget_some(command, events.len());
@@ -106,7 +102,7 @@ impl<S: Store> Machine<S> {
     pub fn overview(&self) -> Overview {
         let State { applied_index, applied_term, revision, compact_revision, hash, size_bytes, .. } = self.state;
         View::of(State {
-            store: (),
+            store: StoreSummary { compacted_tombstone_bytes: self.state.store.compacted_tombstone_bytes() },
             applied_index,
             applied_term,
             revision,
@@ -170,6 +166,14 @@ impl<S: Store> Machine<S> {
     /// See [`View::size_bytes`].
     pub fn size_bytes(&self) -> u64 {
         self.state.size_bytes
+    }
+}
+
+fn run<S: Store>(state: &mut State<S>, command: &Command) -> Executed {
+    match (command, state.catalog.site().require_primary()) {
+        (Command::Replica(command), _) => state.apply_replica_command(command, snapshot::load_seed),
+        (_, Err(refusal)) if !command.is_site_local() => (Err(StateError::Replica(refusal)), Vec::new()),
+        _ => authorize_and_execute(state, command),
     }
 }
 
@@ -259,6 +263,14 @@ impl<S: Store> Machine<S> {
 }
 
 impl<S: Store> View<S> {
+    /// Returns the outcome that `command` would have as the next entry, and the state that it would lead to. Unlike an
+    /// entry, this frees no compacted versions, so the state hash changes only if the command has an effect.
+    pub fn dry_run(&self, command: &Command) -> (Result<Response, StateError>, View<S>) {
+        let mut state = self.state().clone();
+        state.applied_index += 1;
+        (run(&mut state, command).0, View::of(state))
+    }
+
     /// Returns a machine that continues from this view, in O(1).
     pub fn to_machine(&self) -> Machine<S> {
         Machine::of(self.state().clone())

@@ -941,6 +941,15 @@ impl View {
         self.size_bytes() - versions_min * (VERSION_OVERHEAD_BYTES - RECORD_OVERHEAD_BYTES) + RUN_OVERHEAD_BYTES
     }
 
+    /// Estimates the space that it takes to delete and compact all keys: the tombstones and leases in the next full
+    /// run, and one byte for each change, for the log entries that free them in steps.
+    pub fn deletion_bytes(&self) -> u64 {
+        let store = &self.state().store;
+        let (keys, changes) = (store.usage(&KeyRange::all()).keys, store.change_count() as u64);
+        let tombstone_bytes = keys * RECORD_OVERHEAD_BYTES + store.living_key_bytes();
+        tombstone_bytes + self.leases().len() as u64 * LEASE_BYTES + keys + changes
+    }
+
     /// An upper estimate of the file size of an incremental run with these changes. Every run repeats the leases and
     /// the catalog.
     pub fn incremental_run_bytes(&self, changes: &[KeyValue]) -> u64 {

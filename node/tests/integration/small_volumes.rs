@@ -29,10 +29,15 @@ fn start(count: usize) -> Cluster {
     cluster
 }
 
+/// The data directory as its member sees it.
+fn mounted_dir(cluster: &Cluster, at: usize) -> PathBuf {
+    format!("/proc/{}/root{}", cluster.members[at].pid().expect("it runs"), cluster.data_dir(at).display()).into()
+}
+
 /// Takes all free space of a member's volume.
 fn fill(cluster: &Cluster, at: usize) {
-    let path = format!("/proc/{}/root{}", cluster.members[at].pid().expect("it runs"), cluster.data_dir(at).display());
-    let mut file = File::options().create(true).append(true).open(PathBuf::from(path).join("ballast")).expect("a file");
+    let mut file =
+        File::options().create(true).append(true).open(mounted_dir(cluster, at).join("ballast")).expect("a file");
     while file.write_all(&[0; 64 << 10]).is_ok() {}
 }
 
@@ -79,7 +84,34 @@ async fn data_below_the_quota_fits_and_deleting_it_frees_a_full_volume() {
         overwrite(member, 10).await.err().filter(|refused| refused.message().contains("space exceeded"))
     })
     .await;
+    // As log entries, these would take more than the reserve.
+    for _ in 0..700 {
+        let absent = pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() };
+        assert_eq!(member.kv().delete_range(absent).await.expect("is answered").into_inner().deleted, 0);
+    }
     delete_until_puts_resume(member).await;
+}
+
+#[tokio::test]
+#[ignore = "needs unshare and user namespaces: `cargo xtask test tools`"]
+async fn the_finding_names_the_files_that_a_recovery_has_left() {
+    let cluster = start(1);
+    cluster.leader().await;
+    let left = mounted_dir(&cluster, 0).join("before-recovery.1");
+    std::fs::create_dir_all(left.join("log")).expect("a directory");
+    std::fs::write(left.join("log/segment"), vec![0; 40 << 20]).expect("a file");
+    fill(&cluster, 0);
+    let member = &cluster.members[0];
+    let found = until("the finding", || async {
+        member.findings().await.into_iter().find(|found| found.message.contains("before-recovery.1 (40"))
+    })
+    .await;
+    assert!(found.remedy.contains("before-recovery.1") && found.message.contains("other files"), "{found:?}");
+    std::fs::remove_dir_all(left).expect("removed");
+    until("the finding ends", || async {
+        member.findings().await.iter().all(|now| now.reason != found.reason).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -99,7 +131,7 @@ async fn deleting_the_data_frees_a_full_volume_after_the_log_has_used_its_reserv
     assert!(cluster.members[0].terminate());
     let saved = cluster.data_dir(0).with_extension("saved");
     std::fs::rename(cluster.data_dir(0), &saved).expect("moved");
-    let prepare = format!("cp -a {}/. . && rm -f log/reserve log/*.new && ! cat /dev/zero > ballast", saved.display());
+    let prepare = format!("cp -a {}/. . && rm -f log/*.new && ! cat /dev/zero > ballast", saved.display());
     run_on_volume(&mut cluster, 0, &prepare);
     cluster.leader().await;
     delete_until_puts_resume(&cluster.members[0]).await;

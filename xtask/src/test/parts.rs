@@ -152,7 +152,7 @@ pub static PARTS: &[TestPart] = {
             let mut tests = BuildProfile::Test.cargo("test")?;
             tests.args(["--no-fail-fast", "--test=integration", "--test=log", "--", "--include-ignored"]);
             tests.args(["admission::", "cores::", "enumeration::", "fencing::", "leases::", "repair::", "seeds::"]);
-            tests.args(["slow_machines::", "disk_sweep::"]);
+            tests.args(["slow_machines::", "full_volumes::", "disk_sweep::"]);
             cmd::run(tests.env("ALL_FAULTS", "1").env("QUORATE_PROGRAMS", run.programs()?.dir))
         }),
         full("lives-long", Code, &[Build], |run| suite::explorer_suite(&run.programs()?, "lives", 200)),

@@ -10,6 +10,7 @@ use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_log::{DiskPath, OpenMode};
+use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan};
 use quorate_raft::types::{Index, SnapshotMeta};
 use quorate_state::snapshot::{self, ChunkDamage, RunPosition};
 use quorate_state::{ClusterVersion, Machine};
@@ -17,6 +18,7 @@ use quorate_state::{ClusterVersion, Machine};
 use super::files::FlushingFile;
 use super::load::{Claimed, NoMemoryToLoad, ResidentState};
 use super::received::LOADING;
+use super::space::{MissingSpace, SpaceLoan};
 use super::{RUNS_MAX, RunFile, RunKind, Snapshots, crash_point, decode_meta, load, remove_dir, sync_dir};
 
 /// Bytes written between flushes. One flush of gigabytes at the end would stall every log on the same disk.
@@ -106,6 +108,7 @@ pub struct IncomingSnapshot {
     runs: Vec<RunFile>,
     progress: RunProgress,
     file: Option<FlushingFile>,
+    loan: SpaceLoan,
     _stream: Arc<()>,
 }
 
@@ -129,9 +132,33 @@ impl IncomingSnapshot {
         let (snapshots, ticket, stream) = (snapshots.clone(), slot.ticket, Arc::new(()));
         slot.stream = Arc::downgrade(&stream);
         drop(slot);
-        let mut incoming = IncomingSnapshot { snapshots, ticket, meta, runs, progress, file: None, _stream: stream };
+        let mut incoming = IncomingSnapshot {
+            snapshots,
+            ticket,
+            meta,
+            runs,
+            progress,
+            file: None,
+            loan: SpaceLoan::default(),
+            _stream: stream,
+        };
         incoming.open_next()?;
         Ok(incoming)
+    }
+
+    /// Asks for the space that the remaining chunks need, and returns whether it is free. Call it again until it is.
+    /// After an error, [`IncomingSnapshot::discard`] frees what was received.
+    pub fn claim_space(&mut self) -> Result<bool, MissingSpace> {
+        let remaining: u64 = self.runs[self.progress.complete.len()..].iter().map(|run| run.bytes).sum();
+        let received = self.progress.next.as_ref().map_or(0, |(_, _, bytes)| *bytes);
+        let costs = self.snapshots.rewrite_costs(0, remaining.saturating_sub(received));
+        match self
+            .snapshots
+            .plan(&mut self.loan, |volume| CheckpointCosts { log_bytes: volume.log_bytes, ..costs }.plan_full(volume))
+        {
+            CheckpointPlan::NoSpace(bytes) => Err(MissingSpace(bytes)),
+            plan => Ok(plan == CheckpointPlan::Full),
+        }
     }
 
     /// Returns the number of complete chunks received across all run files. This is also the zero-based index of the
@@ -350,7 +377,9 @@ impl Staged {
         if !self.snapshots.put_in_place(&incoming, self.meta.clone(), runs, state_bytes)? {
             bail!("a checkpoint at or after the snapshot's index {} already exists", self.meta.index);
         }
-        Ok(self.machine.take().expect("a staged snapshot has a state machine"))
+        let machine = self.machine.take().expect("a staged snapshot has a state machine");
+        self.snapshots.space().deletion_bytes = machine.view().deletion_bytes();
+        Ok(machine)
     }
 }
 

@@ -19,6 +19,7 @@ mod load;
 mod pace;
 mod rebase;
 mod received;
+mod space;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -45,6 +46,7 @@ use load::{Claimed, Newest, ReadRetries};
 pub use load::{NoMemoryToLoad, RunReader, Unreadable, is_undecodable};
 pub use pace::CheckpointPace;
 use rebase::Increment;
+pub use space::{MissingSpace, SpaceLoan};
 
 /// Maximum number of run files in a checkpoint chain. Each file is opened at startup and whenever a snapshot is sent.
 pub const RUNS_MAX: usize = 64;
@@ -187,6 +189,7 @@ pub struct Snapshots {
     retiring_bytes: Arc<AtomicU64>,
     /// The member's current state. A received snapshot shares the memory of unchanged key versions with this state.
     live: OnceLock<StateReader>,
+    space: Mutex<space::SharedSpace>,
 }
 
 impl Snapshots {
@@ -229,6 +232,7 @@ impl Snapshots {
             taken: AtomicU64::default(),
             retiring_bytes: Arc::default(),
             live: OnceLock::new(),
+            space: Mutex::default(),
         })
     }
 
@@ -371,10 +375,12 @@ impl Snapshots {
     /// Like [`Snapshots::write`], but also frees the obsolete data of the current chain. It needs no more space than a
     /// full run.
     pub fn rewrite(&self, checkpoint: Checkpoint) -> Result<bool> {
-        self.unless_late(checkpoint, |checkpoint| match self.plan_rebase(&checkpoint) {
+        let deletion_bytes = checkpoint.view.deletion_bytes();
+        let written = self.unless_late(checkpoint, |checkpoint| match self.plan_rebase(&checkpoint) {
             Some((chain, plan)) => self.rebase(&chain, &plan, checkpoint),
             None => self.begin(checkpoint),
-        })
+        });
+        written.inspect(|_| self.space().deletion_bytes = deletion_bytes)
     }
 
     fn unless_late(&self, checkpoint: Checkpoint, write: impl FnOnce(Checkpoint) -> Result<bool>) -> Result<bool> {

@@ -86,7 +86,8 @@ impl FileContents {
 
     fn persist_len(&mut self) {
         if self.medium.len() < self.cache.len() {
-            Arc::make_mut(&mut self.medium).resize(self.cache.len(), 0);
+            let zeros = vec![0; self.cache.len() - self.medium.len()];
+            Arc::make_mut(&mut self.medium).extend_from_slice(&zeros);
         }
     }
 

@@ -38,6 +38,13 @@ impl Disk for FaultyDisk {
         self.on_file(file, |state, inode| state.zero_fill(inode, offset_bytes, len_bytes))
     }
 
+    fn set_len(&mut self, file: FileId, len_bytes: u64) -> io::Result<()> {
+        self.on_file(file, |state, inode| {
+            state.set_len(inode, len_bytes);
+            Ok(())
+        })
+    }
+
     fn len_bytes(&mut self, file: FileId) -> io::Result<u64> {
         self.on_file(file, |state, inode| state.begin_read().map(|()| state.contents(inode).len() as u64))
     }
@@ -72,6 +79,10 @@ impl Disk for FaultyDisk {
 
     fn free_bytes(&mut self) -> io::Result<u64> {
         self.state().free_bytes()
+    }
+
+    fn copies_on_write(&mut self) -> bool {
+        self.state().copies_on_write
     }
 
     fn sync_dir(&mut self) -> io::Result<()> {

@@ -5,9 +5,10 @@ use std::io;
 
 use crate::disk::{Disk, FileId};
 use crate::error::{LogError, is_shortage};
+use crate::reserve::RESERVE_NAME;
 use crate::volume::unless_absent;
 
-use super::{Log, RESERVE_NAME, SPARE_NAME, failed, segment_name};
+use super::{Log, SPARE_NAME, failed, segment_name};
 
 /// The number of bytes zeroed by one call of [`Log::do_background_work`]. It is small, so that the call delays an
 /// append only briefly.
@@ -19,7 +20,7 @@ const PACE_CHUNK_BYTES: u64 = 256 << 10;
 const LARGE_BATCH_BYTES: u64 = 20 << 10;
 /// The number of background work calls to skip after preallocation ran out of space. This is about 30 seconds on an
 /// idle log.
-const SPARE_PAUSE_CALLS: u32 = 64;
+pub(super) const SPARE_PAUSE_CALLS: u32 = 64;
 /// On a volume with fewer than this many segments free, the reserve file is filled without delay.
 const AMPLE_SEGMENTS: u64 = 128;
 /// Segments grow only if this many of the new size are free.
@@ -33,25 +34,9 @@ pub(crate) struct Spare {
     pub(crate) synced: bool,
 }
 
-/// Available space on the log's volume.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct VolumeSpace {
-    /// The free space on the volume.
-    pub free_bytes: u64,
-    /// The space that is preallocated for the next segment and the reserve file.
-    pub reserved_bytes: u64,
-    /// Whether space is so low that writes that add data must be rejected. The remaining space is for votes and for
-    /// operations that free space.
-    pub is_low: bool,
-    /// The size of a new segment.
-    pub segment_bytes: u64,
-    /// The approximate size of the segments that are still needed.
-    pub log_bytes: u64,
-}
-
 impl<D: Disk> Log<D> {
     /// Does one small unit of background work, and returns whether more work remains. A unit either removes an obsolete
-    /// segment or zero-fills part of a preallocated file. The reserve file is filled before the next segment. The log
+    /// segment or fills part of a preallocated file. The reserve file is filled before the next segment. The log
     /// thread calls this when it has nothing to append.
     pub fn do_background_work(&mut self) -> Result<bool, LogError> {
         self.do_some_background_work(IDLE_CHUNK_BYTES)
@@ -61,29 +46,30 @@ impl<D: Disk> Log<D> {
     /// volume.
     pub fn has_urgent_work(&mut self) -> bool {
         let ample_bytes = AMPLE_SEGMENTS * self.options.segment_bytes;
-        !self.removals.is_empty() || (!self.has_reserve && self.disk.free_bytes().is_ok_and(|free| free < ample_bytes))
+        let is_unprotected = self.reserve.bytes < self.whole_reserve_bytes();
+        !self.removals.is_empty() || (is_unprotected && self.disk.free_bytes().is_ok_and(|free| free < ample_bytes))
     }
 
-    /// Removes preallocated files until `wanted_bytes` are free or none is left. Nothing is preallocated again until
-    /// this is called with 0.
-    pub fn lend_space(&mut self, wanted_bytes: u64) -> Result<(), LogError> {
-        if std::mem::replace(&mut self.is_space_lent, wanted_bytes > 0) {
-            self.spare_pause = 0;
-        }
-        while self.is_space_lent
-            && self.disk.free_bytes().map_err(failed("measuring the free space", "."))? < wanted_bytes
-            && self.release_reserve().map_err(failed("removing", RESERVE_NAME))?
-        {}
-        Ok(())
+    /// Makes the reserve file hold `bytes` more than the log needs, for [`Log::lend_space`].
+    pub fn set_extra_reserve(&mut self, bytes: u64) {
+        self.extra_reserve_bytes = bytes.next_multiple_of(self.options.step_bytes().min(PACE_CHUNK_BYTES));
+    }
+
+    /// The part of the reserve file that the log needs. On a copy-on-write volume, it also replaces the spare segment.
+    fn own_reserve_bytes(&self) -> u64 {
+        self.options.segment_bytes * if self.copies_on_write { 2 } else { 1 }
+    }
+
+    fn whole_reserve_bytes(&self) -> u64 {
+        self.own_reserve_bytes() + self.extra_reserve_bytes
     }
 
     /// Uses segments of `segment_bytes` from now on, if they are larger than the current ones and the volume has ample
-    /// space. Segments never shrink while the log is open, because replacing the reserve file on a full volume could
-    /// lose it.
+    /// space. Segments never shrink while the log is open.
     pub fn grow_segments(&mut self, segment_bytes: u64) -> Result<(), LogError> {
-        if segment_bytes > self.options.segment_bytes && self.space()?.free_bytes >= GROWTH_SEGMENTS * segment_bytes {
-            while self.release_reserve().map_err(failed("removing", RESERVE_NAME))? {}
+        if segment_bytes > self.options.segment_bytes && self.free_bytes()? >= GROWTH_SEGMENTS * segment_bytes {
             (self.options.segment_bytes, self.spare_pause) = (segment_bytes, 0);
+            self.spare.iter_mut().for_each(|spare| spare.synced = false);
         }
         Ok(())
     }
@@ -100,12 +86,16 @@ impl<D: Disk> Log<D> {
     /// Preallocates part of the next segment. Under load it is called after each append, so that the segment is ready
     /// in time.
     pub fn prepare_next_segment(&mut self) -> Result<(), LogError> {
-        let filled_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);
         // Each step costs a flush, so fill no faster than needed. A new log must fill the reserve file and then the
         // next segment.
-        let wanted_bytes = if self.has_reserve { 2 } else { 4 } * self.tail.offset_bytes;
-        let is_due = filled_bytes < wanted_bytes.min(self.options.segment_bytes) || !self.removals.is_empty();
-        if is_due || (self.spare.as_ref().is_some_and(|spare| spare.synced) && !self.has_reserve) {
+        let is_due = if self.reserve.bytes < self.own_reserve_bytes() {
+            self.reserve.bytes < 4 * self.tail.offset_bytes
+        } else {
+            let wanted_bytes = if self.copies_on_write { 0 } else { 2 * self.tail.offset_bytes };
+            self.spare_bytes() < wanted_bytes.min(self.options.segment_bytes)
+                || self.reserve.bytes < self.whole_reserve_bytes()
+        };
+        if is_due || !self.removals.is_empty() {
             self.do_some_background_work(PACE_CHUNK_BYTES)?;
         }
         Ok(())
@@ -115,29 +105,40 @@ impl<D: Disk> Log<D> {
         if self.stopped {
             return Err(LogError::Stopped);
         }
-        let is_spare_ready = self.spare.as_ref().is_some_and(|spare| spare.synced);
-        let result = if !self.removals.is_empty() {
-            self.remove_one()
-        } else if is_spare_ready && !self.has_reserve {
-            self.set_aside()
-        } else {
-            self.fill_spare(chunk_bytes)
-        };
+        let result = if self.removals.is_empty() { self.preallocate(chunk_bytes) } else { self.remove_one() };
         self.stopped = result.is_err();
         result
     }
 
-    /// Turns the preallocated spare segment into the reserve file by renaming it. The file's zeros are durable before
-    /// the rename, so any reserve file that is found when the log is opened is complete.
-    fn set_aside(&mut self) -> Result<bool, LogError> {
-        let Some(spare) = self.spare.take() else { return Ok(true) };
-        if let Err(error) = self.disk.rename(SPARE_NAME, RESERVE_NAME) {
-            return self.abandon_spare(spare.file, "renaming", error);
+    fn preallocate(&mut self, chunk_bytes: u64) -> Result<bool, LogError> {
+        if self.is_space_lent || self.spare_pause > 0 {
+            self.spare_pause = self.spare_pause.saturating_sub(1);
+            return Ok(false);
         }
-        self.disk.close(spare.file);
-        self.disk.sync_dir().map_err(failed("flushing the directory after creating", RESERVE_NAME))?;
-        self.has_reserve = true;
-        Ok(true)
+        let whole_bytes = self.whole_reserve_bytes();
+        if self.reserve.bytes < self.own_reserve_bytes() {
+            self.extend_reserve(self.own_reserve_bytes(), chunk_bytes)
+        } else if self.reserve.bytes > 2 * whole_bytes && self.free_bytes()? >= self.reserve.bytes {
+            self.release(self.reserve.bytes - whole_bytes).map(|()| true).map_err(failed("truncating", RESERVE_NAME))
+        } else {
+            Ok(self.extend_reserve(whole_bytes, chunk_bytes)?
+                || (!self.copies_on_write && self.fill_spare(chunk_bytes)?))
+        }
+    }
+
+    /// Takes one step toward `wanted_bytes`, if the volume has space for all of them.
+    fn extend_reserve(&mut self, wanted_bytes: u64, chunk_bytes: u64) -> Result<bool, LogError> {
+        let missing_bytes = wanted_bytes.saturating_sub(self.reserve.bytes);
+        if missing_bytes == 0 || self.free_bytes()? < missing_bytes {
+            return Ok(false);
+        }
+        match self.reserve.extend(&mut self.disk, missing_bytes.min(chunk_bytes), self.options.boot_nonce) {
+            Err(error) if is_shortage(&error) => {
+                self.spare_pause = SPARE_PAUSE_CALLS;
+                Ok(false)
+            }
+            extended => extended.map(|()| true).map_err(failed("filling", RESERVE_NAME)),
+        }
     }
 
     pub(super) fn remove_one(&mut self) -> Result<bool, LogError> {
@@ -164,16 +165,15 @@ impl<D: Disk> Log<D> {
             spare.filled_bytes += chunk_bytes;
         }
         spare.synced = spare.filled_bytes >= self.options.segment_bytes;
-        let more = !spare.synced || !self.has_reserve;
+        let more = !spare.synced;
         self.spare = Some(spare);
         Ok(more)
     }
 
     /// Returns the number of bytes that were added to the spare segment.
     fn extend_spare(&mut self, spare: &Spare, left_bytes: u64, chunk_bytes: u64) -> io::Result<u64> {
-        // The reserve file and the segments on a nearly full volume get real zeros, so that they need no new metadata.
+        // Segments on a nearly full volume get real zeros, so that they need no new metadata.
         let may_allocate = self.mean_batch_bytes >= LARGE_BATCH_BYTES
-            && self.has_reserve
             && self.disk.free_bytes()? >= GROWTH_SEGMENTS * self.options.segment_bytes;
         if may_allocate && self.disk.allocate(spare.file, spare.filled_bytes, left_bytes)? {
             return Ok(left_bytes);
@@ -183,16 +183,8 @@ impl<D: Disk> Log<D> {
     }
 
     fn begin_spare(&mut self) -> Result<bool, LogError> {
-        if self.is_space_lent {
-            return Ok(false);
-        }
-        if self.spare_pause > 0 {
-            self.spare_pause -= 1;
-            return Ok(false);
-        }
         // Preallocate the next segment only if it fits, so that preallocation never fills the volume.
-        let free_bytes = self.disk.free_bytes().map_err(failed("measuring the free space", "."))?;
-        if free_bytes < self.options.segment_bytes {
+        if self.free_bytes()? < self.options.segment_bytes {
             return Ok(false);
         }
         match self.disk.create(SPARE_NAME, 0) {
@@ -217,32 +209,5 @@ impl<D: Disk> Log<D> {
         self.disk.remove(SPARE_NAME).map_err(failed("removing", SPARE_NAME))?;
         self.spare_pause = SPARE_PAUSE_CALLS;
         Ok(false)
-    }
-
-    /// Frees space by removing the preallocated spare segment or, if there is none, the reserve file. Returns false if
-    /// neither exists.
-    pub(super) fn release_reserve(&mut self) -> io::Result<bool> {
-        if let Some(spare) = self.spare.take() {
-            self.disk.close(spare.file);
-            self.spare_pause = SPARE_PAUSE_CALLS;
-            return self.disk.remove(SPARE_NAME).map(|()| true);
-        }
-        if std::mem::take(&mut self.has_reserve) {
-            return self.disk.remove(RESERVE_NAME).map(|()| true);
-        }
-        Ok(false)
-    }
-
-    /// Measures the available space. Space counts as low once the volume cannot hold the reserve file plus one more
-    /// segment. The log needs that much space to keep storing votes, truncations, snapshot positions and entries from
-    /// the leader.
-    pub fn space(&mut self) -> Result<VolumeSpace, LogError> {
-        let free_bytes = self.disk.free_bytes().map_err(failed("measuring the free space", "."))?;
-        let spare_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);
-        let reserved_bytes = spare_bytes + if self.has_reserve { self.options.segment_bytes } else { 0 };
-        let is_low = free_bytes.saturating_add(reserved_bytes) < 2 * self.options.segment_bytes;
-        let segment_bytes = self.options.segment_bytes;
-        let log_bytes = (self.segments.count() as u64 - 1) * segment_bytes + self.tail.offset_bytes;
-        Ok(VolumeSpace { free_bytes, reserved_bytes, is_low, segment_bytes, log_bytes })
     }
 }

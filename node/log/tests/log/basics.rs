@@ -290,7 +290,7 @@ fn each_record_type_has_exactly_its_documented_effect() {
             log.append(&[(WriteSeq(seq as u64 + 1), record)]).expect("appends");
             while log.segment_count() > 1
                 && log.do_background_work().expect("tends")
-                && !names_of(&disk).contains(&"reserve".to_owned())
+                && !names_of(&disk).contains(&quorate_log::RESERVE_NAME.to_owned())
             {}
         }
         drop(log);

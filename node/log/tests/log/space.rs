@@ -1,8 +1,7 @@
-//! Tests that the log reports low space early, and that on a full volume it still stores votes, truncations and
-//! snapshot positions.
+//! Tests that the log reserves space, and on a full volume still stores votes, truncations and snapshot positions.
 
 use quorate_log::faulty::{Op, Survival};
-use quorate_log::{ErrorVerdict, FaultyDisk, Log, LogError};
+use quorate_log::{Disk, ErrorVerdict, FaultyDisk, Log, LogError, RESERVE_NAME};
 use quorate_raft::types::{HardState, MemberId, Record, WriteSeq};
 
 use crate::{ID, entry, hard, mark, names_of, options};
@@ -10,7 +9,7 @@ use crate::{ID, entry, hard, mark, names_of, options};
 /// Creates a log with a preallocated reserve file.
 fn with_reserve(disk: &FaultyDisk) -> Log<FaultyDisk> {
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
-    while !names_of(disk).iter().any(|name| name == "reserve") {
+    while !names_of(disk).iter().any(|name| name == RESERVE_NAME) {
         log.do_background_work().expect("tends");
     }
     log
@@ -20,10 +19,9 @@ fn with_reserve(disk: &FaultyDisk) -> Log<FaultyDisk> {
 fn a_full_volume_stores_votes_truncations_and_snapshot_marks_in_the_reserve() {
     let disk = FaultyDisk::new(1);
     let mut log = with_reserve(&disk);
-    assert!(!log.space().expect("measures").is_low, "the disk has no capacity limit");
     disk.set_capacity(Some(disk.used_bytes()));
     let space = log.space().expect("measures");
-    assert!(space.is_low && space.free_bytes == 0 && space.reserved_bytes > 0, "{space:?}");
+    assert!(space.free_bytes == 0 && space.reserved_bytes > 0, "{space:?}");
     let mut seq = 0;
     let mut append = |log: &mut Log<FaultyDisk>, record: Record| {
         seq += 1;
@@ -34,7 +32,7 @@ fn a_full_volume_stores_votes_truncations_and_snapshot_marks_in_the_reserve() {
     for index in 1..=10 {
         append(&mut log, Record::Append(vec![entry(1, index, 3000)])).expect("the entry fits in the reserve");
     }
-    assert!(!names_of(&disk).iter().any(|name| name == "reserve"), "the reserve is in use");
+    assert!(!names_of(&disk).iter().any(|name| name == RESERVE_NAME), "the reserve is in use");
     append(&mut log, hard(2, 3)).expect("stores the vote");
     append(&mut log, Record::TruncateTo(9)).expect("stores the truncation");
     append(&mut log, Record::SnapshotMark(mark(9, 1))).expect("stores the mark");
@@ -50,7 +48,7 @@ fn a_full_volume_stores_votes_truncations_and_snapshot_marks_in_the_reserve() {
     for _ in 0..10 {
         log.do_background_work().expect("tends");
     }
-    assert!(names_of(&disk).iter().any(|name| name == "reserve"), "{:?}", names_of(&disk));
+    assert!(names_of(&disk).iter().any(|name| name == RESERVE_NAME), "{:?}", names_of(&disk));
 }
 
 #[test]
@@ -121,7 +119,7 @@ fn preallocation_is_retried_later_if_the_volume_is_full() {
             }
         };
         assert_eq!(error.verdict(), ErrorVerdict::Retry, "{error}");
-        assert!(!names_of(&disk).iter().any(|name| name == "reserve"), "late {is_late}: the reserve was used first");
+        assert!(!names_of(&disk).iter().any(|name| name == RESERVE_NAME), "late {is_late}: the reserve was used first");
         for _ in 0..200 {
             log.do_background_work().expect("tends");
         }
@@ -131,7 +129,10 @@ fn preallocation_is_retried_later_if_the_volume_is_full() {
         for _ in 0..200 {
             log.do_background_work().expect("tends");
         }
-        assert!(names_of(&disk).iter().any(|name| name == "reserve"), "late {is_late}: a reserve is set aside again");
+        assert!(
+            names_of(&disk).iter().any(|name| name == RESERVE_NAME),
+            "late {is_late}: a reserve is set aside again"
+        );
         drop(log);
         disk.power_loss(Survival::Nothing);
         let (_, found) = Log::open(disk, options(2), Some(&ID)).expect("opens");
@@ -182,6 +183,9 @@ fn a_full_copy_on_write_volume_stores_votes_and_loses_nothing() {
     append(&mut log, 1, Record::Append(vec![entry(1, 1, 100)])).expect("space is available");
     disk.set_capacity(Some(disk.used_bytes()));
     append(&mut log, 2, hard(2, 3)).expect("the vote uses the reserved space");
+    let left_bytes = log.space().expect("measures").reserved_bytes;
+    assert_eq!(left_bytes, 72 << 10, "another program can take only what was released");
+    log.lend_space(Some(1 << 20), 0).expect("lends");
     disk.set_capacity(Some(disk.used_bytes()));
     let large = || Record::Append(vec![entry(2, 2, 9000)]);
     for _ in 0..2 {
@@ -252,12 +256,62 @@ fn preallocated_files_are_lent_on_request_and_restored_afterwards() {
     let mut log = with_reserve(&disk);
     disk.set_capacity(Some(disk.used_bytes()));
     let tend = |log: &mut Log<FaultyDisk>, wanted_bytes| {
-        log.lend_space(wanted_bytes).expect("lends");
+        log.lend_space(wanted_bytes, 8 << 10).expect("lends");
         while log.do_background_work().expect("tends") {}
         log.space().map(|space| (space.free_bytes, space.reserved_bytes)).expect("measures")
     };
-    assert_eq!(tend(&mut log, 1), (40 << 10, 0));
-    assert_eq!(tend(&mut log, 0), (0, 40 << 10));
+    assert_eq!(tend(&mut log, Some(1)), (4 << 10, 36 << 10));
+    assert_eq!(tend(&mut log, None), (0, 40 << 10));
+    assert_eq!(tend(&mut log, Some(1 << 20)), (64 << 10, 0), "the active segment lends all but the kept space");
+    disk.set_capacity(Some(disk.used_bytes()));
+    log.append(&[(WriteSeq(1), hard(1, 1))]).expect("the kept space holds a vote");
+    disk.set_capacity(Some(disk.used_bytes() + (36 << 10)));
+    for index in 1..=4 {
+        log.append(&[(WriteSeq(index + 1), Record::Append(vec![entry(1, index, 100)]))]).expect("short segments fit");
+    }
+    drop(log);
+    disk.power_loss(Survival::Nothing);
+    let (_, found) = Log::open(disk, options(2), Some(&ID)).expect("opens");
+    assert_eq!((found.hard.term, found.entries.len()), (1, 4));
+}
+
+#[test]
+fn the_reserve_grows_on_request_and_cannot_be_compressed() {
+    let mut disk = FaultyDisk::new(1);
+    let mut log = with_reserve(&disk);
+    log.set_extra_reserve(24 << 10);
+    while log.do_background_work().expect("tends") {}
+    let (file, mut bytes) = (disk.open(RESERVE_NAME).expect("opens"), vec![0; 64 << 10]);
+    disk.read_at(file, 0, &mut bytes).expect("it has grown");
+    assert_eq!(std::collections::BTreeSet::from_iter(bytes.chunks(8)).len(), bytes.len() / 8);
+}
+
+#[test]
+fn a_crash_while_the_reserve_becomes_a_segment_loses_nothing() {
+    for operations in 1..60 {
+        let disk = FaultyDisk::new(operations);
+        let mut log = with_reserve(&disk);
+        disk.set_capacity(Some(disk.used_bytes()));
+        disk.crash_at(disk.op_count() + operations);
+        let append =
+            |index: &u64| log.append(&[(WriteSeq(*index), Record::Append(vec![entry(0, *index, 100)]))]).is_ok();
+        let written = (1..).take_while(append).count();
+        drop(log);
+        disk.power_loss(Survival::Subset);
+        let (_, found) = Log::open(disk, options(2), Some(&ID)).expect("opens");
+        assert!((written..=written + 1).contains(&found.entries.len()), "after {operations} operations");
+    }
+}
+
+#[test]
+fn the_reserve_of_an_earlier_release_is_kept_on_a_full_volume() {
+    let mut disk = FaultyDisk::new(1);
+    drop(Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates"));
+    disk.create("reserve", 40 << 10).expect("creates");
+    disk.set_capacity(Some(disk.used_bytes()));
+    let (mut log, _) = Log::open(disk.clone(), options(2), Some(&ID)).expect("opens");
+    assert_eq!(log.space().expect("measures").reserved_bytes, 40 << 10);
+    assert!(!names_of(&disk).contains(&"reserve".to_owned()));
 }
 
 #[test]

@@ -230,29 +230,6 @@ fn a_new_leader_charges_its_unapplied_entries_to_the_quota() {
 }
 
 #[test]
-fn a_leader_with_a_full_volume_hands_over_only_if_a_majority_has_space() {
-    for has_majority in [true, false] {
-        let mut bench = Bench::new(MemberSettings::default());
-        let term = bench.lead();
-        bench.hear(LEADER, PeerMessage::DiskSpace { is_low: false, is_full: false });
-        bench.hear(OTHER, PeerMessage::DiskSpace { is_low: !has_majority, is_full: false });
-        bench.step(MemberInput::Space(OwnSpace { is_disk_low: true, ..OwnSpace::default() }));
-        let mut output = bench.write(FIRST, "key", 1);
-        assert_eq!(output.appended, 0);
-        if has_majority {
-            output.add(bench.follow(LEADER, term + 1));
-            output.add(bench.pass(50_000));
-            assert!(
-                output.failed.is_empty() && forwards(&output).len() == 1,
-                "the next leader gets the write: {output:?}"
-            );
-        } else {
-            assert_eq!(output.failed, [(FIRST, CallError::NoSpace)]);
-        }
-    }
-}
-
-#[test]
 fn the_successor_of_a_full_leader_accepts_writes_before_it_has_heard_from_every_peer() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.pass(11_000_000);

@@ -632,6 +632,15 @@ impl Node {
         self.commit
     }
 
+    pub fn last_index(&self) -> Index {
+        self.log.last_index()
+    }
+
+    /// The size of the entries that wait for the disk.
+    pub fn unflushed_bytes(&self) -> usize {
+        self.durable.pending_bytes()
+    }
+
     /// The index up to which the local log is durable. A checkpoint must not include later entries.
     pub fn durable_index(&self) -> Index {
         self.durable.index()

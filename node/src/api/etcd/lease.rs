@@ -53,6 +53,9 @@ pub(crate) struct LeaseApi {
 impl Call<LeaseApi> {
     async fn keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
         self.authorize(&*recent_overview(self.handle()).await, |rights| rights.renew_lease(id)).await?;
+        self.handle().shared.upgrade_denials.check(self.caller(), &self.handle().overview(), |state| {
+            state.rights(self.caller()).and_then(|rights| rights.renew_lease(id)).is_ok()
+        });
         // Read the revision before renewing the lease, so that a renewed lease is known to exist at the revision in the
         // header.
         let header = Some(self.header(self.handle().overview().revision()));

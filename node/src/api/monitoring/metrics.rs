@@ -230,6 +230,11 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
         "Client connections that were refused at the connection limit.",
         clients.refused(),
     );
+    page.counter(
+        &["quorate_upgrade_denials_total"],
+        "Calls that were permitted, but will be denied once the cluster version has risen.",
+        api.handle().shared.upgrade_denials.calls().map_or(0, |denied| denied.count),
+    );
     disk(&mut page, api.handle().disk());
     page.counter(
         &["quorate_checkpoint_failures_total"],

@@ -18,6 +18,7 @@ mod replica;
 mod space;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::collections::BTreeSet;
 
@@ -33,6 +34,7 @@ pub(super) use member::OwnFacts;
 pub(super) use mismatches::MismatchFacts;
 pub(super) use replica::SeedProgress;
 pub(super) use space::SpaceFacts;
+pub(super) use upgrade::UpgradeFacts;
 
 const REPLACE: &str = "replace the member: run `quoratectl member remove` and then `quoratectl member add`, or \
                        `kubectl quorate replace` if the operator manages the cluster";

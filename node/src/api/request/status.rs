@@ -313,7 +313,7 @@ fn call_status(error: CallError) -> Status {
         CallError::TooLarge { .. } => too_large(),
         CallError::NoSpace => no_space(),
         CallError::TooManyRequests => Status::resource_exhausted(TOO_MANY_REQUESTS),
-        error @ CallError::NotNoted(_) => Status::unavailable(format!("etcdserver: {error}")),
+        error @ (CallError::NotNoted(_) | CallError::Paused) => Status::unavailable(format!("etcdserver: {error}")),
         CallError::TransferAborted => {
             Status::unavailable("etcdserver: request timed out, leader transfer took too long")
         }

@@ -64,7 +64,14 @@ impl WritePath {
                 requester.actor().and_then(|name| access::named_administrator(name.as_bytes(), command, &state));
             match access::admit_write(command, named.as_ref().unwrap_or(&requester.caller), &state, is_latest) {
                 WriteAdmission::Propose => return Ok(None),
-                WriteAdmission::ProposeAs(command) => return Ok(Some(*command)),
+                WriteAdmission::ProposeAs(command) => {
+                    let caller = &requester.caller;
+                    self.handle
+                        .shared
+                        .upgrade_denials
+                        .check(caller, &state, |state| state.authorize(caller, &command).is_ok());
+                    return Ok(Some(*command));
+                }
                 WriteAdmission::Refresh => {
                     state = Box::pin(self.handle.linearizable_overview()).await.map_err(status::of_call)?;
                     is_latest = true;

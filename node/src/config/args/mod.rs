@@ -383,13 +383,7 @@ impl Args {
     }
 
     pub(crate) fn log_options(&self, boot_nonce: u64) -> quorate_log::Options {
-        let derived = || {
-            // Keep the size of an existing reserve file, because a full volume has no space for a larger one. The log
-            // raises it later.
-            let reserve = self.dir().join(quorate_datadir::layout::LOG).join(quorate_log::RESERVE_NAME);
-            let reserve_bytes = reserve.stat().map_or(u64::MAX, |file| file.len_bytes.max(LOG_SEGMENT_BYTES_MIN));
-            Memory::open(&self.data_dir, self.quota_backend_bytes).sizing().segment_bytes.min(reserve_bytes)
-        };
+        let derived = || Memory::open(&self.data_dir, self.quota_backend_bytes).sizing().segment_bytes;
         let segment_bytes = self.log_segment_bytes.unwrap_or_else(derived);
         quorate_log::Options { segment_bytes, ..quorate_log::Options::new(boot_nonce) }
     }

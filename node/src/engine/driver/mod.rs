@@ -91,10 +91,10 @@ pub(crate) struct Driver {
 pub(crate) fn own_space(shared: &Shared) -> OwnSpace {
     let sizing = shared.memory.sizing();
     OwnSpace {
-        is_disk_low: shared.disk.is_low(),
+        volume: shared.disk.volume(),
+        is_log_blocked: shared.disk.is_log_blocked.load(std::sync::atomic::Ordering::Relaxed),
         is_memory_low: shared.memory.is_low(),
         quota_bytes: shared.memory.growth_limit(),
-        is_log_large: shared.disk.log_bytes() > sizing.log_bytes_max,
         sizing: Some(sizing),
     }
 }
@@ -357,7 +357,7 @@ impl Driver {
             MemberEffect::Fail { token, error } => self.fail(token, error),
             MemberEffect::Limits(limits) => {
                 self.out.shared.disk.refuse_growth(limits.is_disk_short);
-                self.out.shared.fullness.note(limits.is_full, limits.is_leader_full);
+                self.out.shared.fullness.note(limits);
             }
             MemberEffect::Event(event) => return self.on_event(now, &event),
             MemberEffect::DisconnectClients => drop(self.out.shared.leaving.send_replace(true)),

@@ -21,21 +21,19 @@ pub(super) struct MemoryReading {
 
 impl MemoryBound {
     pub(super) fn read(&self) -> Option<MemoryReading> {
-        let number = |path: PathBuf| read_to_string(path).ok()?.trim().parse::<u64>().ok();
         match self {
             MemoryBound::V2(dir) => {
-                let limits = ["memory.max", "memory.high"].into_iter().filter_map(|file| number(dir.join(file)));
                 let stat = read_to_string(dir.join("memory.stat")).unwrap_or_default();
                 let cache =
                     field(&stat, "active_file") + field(&stat, "inactive_file") + field(&stat, "slab_reclaimable");
                 let used = number(dir.join("memory.current")).unwrap_or_default();
-                Some(MemoryReading { limit: limits.min()?, used: used.saturating_sub(cache) })
+                Some(MemoryReading { limit: self.own_limit()?, used: used.saturating_sub(cache) })
             }
             MemoryBound::V1(dir) => {
                 let stat = read_to_string(dir.join("memory.stat")).unwrap_or_default();
                 // This field also reflects the limits of ancestor cgroups that are not visible inside a container.
                 let above = field(&stat, "hierarchical_memory_limit");
-                let limit = number(dir.join("memory.limit_in_bytes"))?.min(if above == 0 { u64::MAX } else { above });
+                let limit = self.own_limit()?.min(if above == 0 { u64::MAX } else { above });
                 let cache = field(&stat, "total_active_file") + field(&stat, "total_inactive_file");
                 let used = number(dir.join("memory.usage_in_bytes")).unwrap_or_default();
                 Some(MemoryReading { limit, used: used.saturating_sub(cache) })
@@ -50,13 +48,18 @@ impl MemoryBound {
 
     /// The limit that is set on this cgroup itself, whatever its ancestors allow.
     pub(super) fn own_limit(&self) -> Option<u64> {
-        let file = match self {
-            MemoryBound::V2(dir) => dir.join("memory.max"),
-            MemoryBound::V1(dir) => dir.join("memory.limit_in_bytes"),
-            MemoryBound::Machine(_) => return None,
-        };
-        read_to_string(file).ok()?.trim().parse().ok()
+        match self {
+            MemoryBound::V2(dir) => {
+                ["memory.max", "memory.high"].into_iter().filter_map(|file| number(dir.join(file))).min()
+            }
+            MemoryBound::V1(dir) => number(dir.join("memory.limit_in_bytes")),
+            MemoryBound::Machine(_) => None,
+        }
     }
+}
+
+fn number(file: PathBuf) -> Option<u64> {
+    read_to_string(file).ok()?.trim().parse().ok()
 }
 
 /// Returns the number on the line that starts with `name`, or 0 if there is none.

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_member::slowness::{DelayFigures, DelayReport};
-use quorate_member::{ForwardRefusal, PeerMessage, ReplicationDemand, ReplicationReport};
+use quorate_member::volume::LogPressure;
+use quorate_member::{ForwardRefusal, PeerMessage, ReplicationDemand, ReplicationReport, SpaceReport};
 use quorate_raft::types::{MemberId, Time};
 
 use super::PeerFrameError;
@@ -27,15 +28,7 @@ pub(super) fn put_message(message: &PeerMessage, out: &mut BytesMut) {
             out.put_u8(5);
             out.put_u64_le(*number);
             out.put_u64_le(*term);
-            match refusal {
-                ForwardRefusal::NotLeading => out.put_u8(0),
-                ForwardRefusal::NoSpace => out.put_u8(1),
-                ForwardRefusal::Overloaded => out.put_u8(2),
-                ForwardRefusal::TooLarge { limit_bytes } => {
-                    out.put_u8(3);
-                    out.put_u64_le(*limit_bytes as u64);
-                }
-            }
+            put_forward_refusal(*refusal, out);
         }
         PeerMessage::Change { number, expect, change } => {
             out.put_u8(6);
@@ -79,11 +72,28 @@ pub(super) fn put_message(message: &PeerMessage, out: &mut BytesMut) {
             out.put_u64_le(sent.0);
             out.put_u8(u8::from(*is_busy));
         }
+        PeerMessage::Capacity(report) => {
+            out.put_u8(73);
+            out.put_u64_le(report.capacity_bytes);
+            out.put_u8(report.pressure as u8 | u8::from(report.is_full) << 2);
+        }
         PeerMessage::EntriesBlocked => out.put_u8(72),
         PeerMessage::ProbeAnswer { sent, report } => {
             out.put_u8(71);
             out.put_u64_le(sent.0);
             put_delay_report(report, out);
+        }
+    }
+}
+
+fn put_forward_refusal(refusal: ForwardRefusal, out: &mut BytesMut) {
+    match refusal {
+        ForwardRefusal::NotLeading => out.put_u8(0),
+        ForwardRefusal::NoSpace => out.put_u8(1),
+        ForwardRefusal::Overloaded => out.put_u8(2),
+        ForwardRefusal::TooLarge { limit_bytes } => {
+            out.put_u8(3);
+            out.put_u64_le(limit_bytes as u64);
         }
     }
 }
@@ -126,6 +136,11 @@ pub(super) fn message(kind: u8, body: &mut Bytes) -> Result<PeerMessage, PeerFra
             PeerMessage::SealedIndexes(indexes.collect::<Result<_, PeerFrameError>>()?)
         }
         70 => PeerMessage::Probe { sent: Time(u64_of(body)?), is_busy: u8_of(body)? != 0 },
+        73 => {
+            let (capacity_bytes, bits) = (u64_of(body)?, u8_of(body)?);
+            let pressure = LogPressure::ALL[usize::from(bits & 3)];
+            PeerMessage::Capacity(SpaceReport { capacity_bytes, pressure, is_full: bits & 4 != 0 })
+        }
         72 => PeerMessage::EntriesBlocked,
         71 => PeerMessage::ProbeAnswer { sent: Time(u64_of(body)?), report: delay_report(body)? },
         other => return Err(PeerFrameError::Kind(other)),

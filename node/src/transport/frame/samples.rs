@@ -121,6 +121,11 @@ pub(crate) fn samples() -> Vec<Frame> {
         Frame::Link(super::LinkMessage::Ping { padding: 5 }),
         Frame::Link(super::LinkMessage::CallerRemoved),
         Frame::Peer(PeerMessage::EntriesBlocked),
+        Frame::Peer(PeerMessage::Capacity(quorate_member::SpaceReport {
+            capacity_bytes: 7,
+            pressure: quorate_member::volume::LogPressure::High,
+            is_full: true,
+        })),
         Frame::Identity(super::IdentityMessage::NonceResponse { nonce: Some(9) }),
         Frame::Identity(super::IdentityMessage::NonceResponse { nonce: None }),
         Frame::SnapshotFrom { chunk: 9 },

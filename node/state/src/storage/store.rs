@@ -56,6 +56,12 @@ pub trait Store: Clone + Default + Send + Sync + 'static {
     /// has removed the version that the change replaced.
     fn pruned_changes(&self) -> usize;
 
+    /// The size of the tombstones among the pruned changes. They are kept only for watches that start at the compact
+    /// revision, and the next compaction frees them.
+    fn compacted_tombstone_bytes(&self) -> u64 {
+        tombstone_bytes(self.changes(i64::MIN).take(self.pruned_changes()))
+    }
+
     /// Appends a version that is newer than all others. A tombstone must follow a live version.
     fn append(&mut self, version: KeyValue);
 
@@ -70,6 +76,10 @@ pub trait Store: Clone + Default + Send + Sync + 'static {
 
     /// Rebuilds a store from the results of [`Store::versions`], [`Store::first_change`] and [`Store::pruned_changes`].
     fn load(versions: impl Iterator<Item = KeyValue>, first_change: Option<ChangePosition>, pruned: usize) -> Self;
+}
+
+fn tombstone_bytes<'a>(changes: impl IntoIterator<Item = &'a KeyValue>) -> u64 {
+    changes.into_iter().filter(|change| change.is_tombstone()).map(KeyValue::size_bytes).sum()
 }
 
 /// The versions removed by one compaction step.
@@ -98,9 +108,16 @@ pub struct TreeStore {
     keys: KeyTree,
     log: Vector<KeyValue>,
     pruned: usize,
+    compacted_tombstone_bytes: u64,
+    /// The total length of the keys that exist.
+    living_key_bytes: u64,
 }
 
 impl TreeStore {
+    pub(crate) fn living_key_bytes(&self) -> u64 {
+        self.living_key_bytes
+    }
+
     /// Whether `revision` is at or above every change, so that a read at `revision` sees the newest versions.
     fn is_current(&self, revision: i64) -> bool {
         self.log.back().is_none_or(|newest| newest.mod_revision() <= revision)
@@ -213,9 +230,17 @@ impl Store for TreeStore {
         self.pruned
     }
 
+    fn compacted_tombstone_bytes(&self) -> u64 {
+        self.compacted_tombstone_bytes
+    }
+
     fn append(&mut self, version: KeyValue) {
         assert!(self.log.back().is_none_or(|last| last.at() < version.at()), "versions are appended in order");
-        self.keys.insert(version.clone());
+        match (self.keys.insert(version.clone()), version.is_tombstone()) {
+            (false, false) => self.living_key_bytes += version.key().len() as u64,
+            (true, true) => self.living_key_bytes -= version.key().len() as u64,
+            (true, false) | (false, true) => {}
+        }
         self.log.push_back(version);
     }
 
@@ -229,10 +254,12 @@ impl Store for TreeStore {
                 return Some(RemovedVersions { replaced, tombstone: None });
             }
             self.remove_tombstone(&change);
+            self.compacted_tombstone_bytes -= if is_pruned { change.size_bytes() } else { 0 };
             return Some(RemovedVersions { replaced, tombstone: Some(change) });
         }
         let change = self.log.get(self.pruned).filter(|change| change.mod_revision() <= revision)?.clone();
         self.pruned += 1;
+        self.compacted_tombstone_bytes += tombstone_bytes([&change]);
         Some(RemovedVersions { replaced: self.strip(&change), tombstone: None })
     }
 
@@ -260,11 +287,19 @@ pub(crate) struct Loader {
     changes: Vec<(ChangePosition, KeyValue)>,
     newest: Option<KeyValue>,
     older: Vec<KeyValue>,
+    living_key_bytes: u64,
 }
 
 impl Loader {
     pub fn new(first_change: Option<ChangePosition>) -> Loader {
-        Loader { first_change, tree: Builder::default(), changes: Vec::new(), newest: None, older: Vec::new() }
+        Loader {
+            first_change,
+            tree: Builder::default(),
+            changes: Vec::new(),
+            newest: None,
+            older: Vec::new(),
+            living_key_bytes: 0,
+        }
     }
 
     pub fn push(&mut self, version: KeyValue) {
@@ -276,17 +311,29 @@ impl Loader {
             Some(before) if self.newest.as_ref().is_some_and(|newest| newest.key() == before.key()) => {
                 self.older.push(before);
             }
-            Some(before) => self.tree.push(std::mem::take(&mut self.older), before),
+            Some(before) => self.finish_key(before),
         }
     }
 
+    fn finish_key(&mut self, newest: KeyValue) {
+        self.living_key_bytes += if newest.is_tombstone() { 0 } else { newest.key().len() as u64 };
+        self.tree.push(std::mem::take(&mut self.older), newest);
+    }
+
     pub fn finish(mut self, pruned: usize) -> TreeStore {
-        if let Some(newest) = self.newest {
-            self.tree.push(self.older, newest);
+        if let Some(newest) = self.newest.take() {
+            self.finish_key(newest);
         }
         self.changes.sort_unstable_by_key(|(at, _)| *at);
-        let log = self.changes.into_iter().map(|(_, version)| version).collect();
-        TreeStore { keys: self.tree.finish(), log, pruned }
+        let log: Vector<KeyValue> = self.changes.into_iter().map(|(_, version)| version).collect();
+        let compacted_tombstone_bytes = tombstone_bytes(log.iter().take(pruned));
+        TreeStore {
+            keys: self.tree.finish(),
+            log,
+            pruned,
+            compacted_tombstone_bytes,
+            living_key_bytes: self.living_key_bytes,
+        }
     }
 }
 

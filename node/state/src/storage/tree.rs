@@ -428,7 +428,6 @@ impl Lowest {
 
 /// The effect of an insertion on a subtree.
 struct Inserted {
-    replaced: bool,
     /// `before` and `after` are the key count and size that the key contributed before and after the insertion.
     before: KeyUsage,
     after: KeyUsage,
@@ -521,7 +520,7 @@ impl Leaf {
             Ok(at) => {
                 let before = self.entry(at).usage();
                 self.replace(at, version);
-                return Inserted { replaced: true, before, after: self.entry(at).usage(), split: None };
+                return Inserted { before, after: self.entry(at).usage(), split: None };
             }
             Err(at) => at,
         };
@@ -531,7 +530,7 @@ impl Leaf {
             let upper = self.split(split_point(self.newest.len(), at));
             (upper.newest[0].copy_key(), Arc::new(TreeNode::Leaf(upper)))
         });
-        Inserted { replaced: false, before: KeyUsage::default(), after, split }
+        Inserted { before: KeyUsage::default(), after, split }
     }
 }
 
@@ -654,7 +653,7 @@ impl KeyTree {
         }
     }
 
-    /// Adds `version` as the newest version of its key. Returns whether the key already had a version.
+    /// Adds `version` as the newest version of its key. Returns whether the key existed.
     pub fn insert(&mut self, version: KeyValue) -> bool {
         let inserted = self.root.insert(version);
         if let Some((lowest, upper)) = inserted.split {
@@ -662,7 +661,7 @@ impl KeyTree {
             let sums = vec![self.root.usage(), upper.usage()];
             self.root = Arc::new(TreeNode::Branch(Branch::of(keys, vec![self.root.clone(), upper], sums)));
         }
-        inserted.replaced
+        inserted.before.keys > 0
     }
 
     /// Removes a key whose newest version is a tombstone.

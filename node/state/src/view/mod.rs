@@ -37,7 +37,28 @@ pub struct View<S = TreeStore> {
 }
 
 /// A view of the state without the keys.
-pub type Overview = View<()>;
+pub type Overview = View<StoreSummary>;
+
+/// What an [`Overview`] has in place of the keys.
+#[derive(Clone, Copy, Debug)]
+pub struct StoreSummary {
+    pub(crate) compacted_tombstone_bytes: u64,
+}
+
+impl Overview {
+    /// The size that counts toward the storage quota. It leaves out the tombstones of the compact revision, because
+    /// only a further write lets a compaction free them.
+    pub fn charged_bytes(&self) -> u64 {
+        self.state.size_bytes - self.state.store.compacted_tombstone_bytes
+    }
+
+    /// Returns this state at the highest cluster version that this program supports, if permissions could then differ.
+    pub fn after_upgrade(&self) -> Option<Overview> {
+        let cluster_version = ClusterVersion::SUPPORTED;
+        let may_differ = self.cluster_version() < cluster_version && self.catalog().auth().is_enabled();
+        may_differ.then(|| View::of(State { cluster_version, ..self.state.clone() }))
+    }
+}
 
 /// A batch of historical events.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -132,6 +153,11 @@ impl<S: Store> View<S> {
     /// removed yet.
     pub fn change_count(&self) -> usize {
         self.state.store.change_count()
+    }
+
+    /// The size of the keys that exist, without their history.
+    pub fn live_bytes(&self) -> u64 {
+        self.state.store.usage(&KeyRange::all()).live_bytes
     }
 
     /// Every retained version, including tombstones, in the order in which they were written.

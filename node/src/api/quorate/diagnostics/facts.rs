@@ -11,7 +11,7 @@ use quorate_state::{LEASES_MAX, SESSIONS_MAX};
 
 use crate::api::middleware::quarantine;
 use crate::api::quorate::admin::AdminApi;
-use crate::api::quorate::findings::{DiskFacts, LimitKind, MismatchFacts, OwnFacts, SpaceFacts};
+use crate::api::quorate::findings::{DiskFacts, LimitKind, MismatchFacts, OwnFacts, SpaceFacts, UpgradeFacts};
 use crate::api::request::Call;
 use crate::features::transactions::unix_ms;
 use crate::system::clock;
@@ -29,9 +29,12 @@ impl Call<AdminApi> {
         let growth = locked(&self.history).growth;
         OwnFacts {
             space: SpaceFacts {
-                data_bytes: status.db_size_bytes,
+                data_bytes: overview.charged_bytes(),
                 data_limit: handle.memory().data_limit(),
                 free_bytes: status.disk_free_bytes,
+                volume_bytes: handle.memory().sizing().limits.volume_bytes,
+                usage: handle.disk().usage.load().as_deref().cloned(),
+                pressure: handle.fullness().pressure(),
                 shortfall_bytes: handle.disk().shortfall_bytes(),
                 is_full: handle.fullness().is_here(),
                 is_leader_full: node.raft.leader.is_some() && handle.fullness().is_at_leader(),
@@ -45,6 +48,11 @@ impl Call<AdminApi> {
                 is_failure_of_disk: handle.checkpoints().is_failure_of_disk.load(Ordering::Relaxed),
                 is_checkpoint_damaged: handle.shared.files.snapshots.is_damaged(),
                 oversized_quota: handle.memory().why_quota_is_too_large(),
+            },
+            upgrade: UpgradeFacts {
+                denied: handle.shared.upgrade_denials.calls().filter(|_| overview.after_upgrade().is_some()),
+                data_limit: handle.memory().data_limit_after_upgrade(),
+                now: clock::now(),
             },
             disk: self.disk_facts(&status),
             mismatches: MismatchFacts {
@@ -85,7 +93,7 @@ impl Call<AdminApi> {
         let (overview, memory, clients) = (self.handle().overview(), self.handle().memory(), &self.connections.clients);
         let budgets = memory.budgets(PortKind::Client);
         let mut limits = vec![
-            (LimitKind::Data, overview.size_bytes(), memory.data_limit()),
+            (LimitKind::Data, overview.charged_bytes(), memory.data_limit()),
             (LimitKind::Memory, memory.used_bytes(), memory.limit_bytes()),
             (LimitKind::ClientConnections, budgets.identified() as u64, clients.most as u64),
             (LimitKind::Leases, overview.leases().len() as u64, LEASES_MAX as u64),

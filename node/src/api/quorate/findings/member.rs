@@ -1,6 +1,7 @@
 //! The findings that one member can make without asking the others.
 
 use quorate_findings::FindingReason as Reason;
+use quorate_member::ReplicationPolicy;
 use quorate_member::health::IN_DOUBT_MS_MAX;
 use quorate_proto::admin::v1::StatusResponse;
 use quorate_proto::quorate::v1::ClusterFinding;
@@ -8,6 +9,7 @@ use quorate_proto::quorate::v1::cluster_finding::Severity::{Critical, Notice, Wa
 use quorate_units::counted_as;
 
 use super::reachability::{joining, member_down};
+use super::upgrade::UpgradeFacts;
 use super::{
     DiskFacts, LimitKind, MismatchFacts, REPLACE, SpaceFacts, certificates, finding, limits, replica, waiting,
 };
@@ -25,6 +27,7 @@ const CATCH_UP: &str = "wait until it has caught up. If this lasts, check its lo
 pub(in crate::api::quorate) struct OwnFacts {
     pub status: StatusResponse,
     pub space: SpaceFacts,
+    pub upgrade: UpgradeFacts,
     pub certificates: CertificateFacts,
     /// Each limit, with the amount in use and the maximum.
     pub limits: Vec<(LimitKind, u64, u64)>,
@@ -48,6 +51,7 @@ impl OwnFacts {
         all.extend([self.participation(), self.slowness(), self.address(), self.alarm()].into_iter().flatten());
         all.extend(self.space.findings(name).into_iter().chain(limits::nearest(name, &self.limits)));
         all.extend(certificates::findings(name, &self.certificates, self.now_ms).into_iter().chain(self.mismatches()));
+        all.extend(self.upgrade.findings(name, self.space.data_bytes));
         // A member without a leader may have an outdated state.
         if self.status.role == "Leader" {
             let replica = self
@@ -163,7 +167,10 @@ impl OwnFacts {
                 all.push(finding(severity, reason, &name, message, waiting(CATCH_UP)));
             }
         }
-        all.extend(self.status.replication.iter().filter(|policy| !policy.satisfied).map(|policy| {
+        // A missing majority has its own findings, and no setting can relax it.
+        let policy =
+            self.status.replication.iter().filter(|policy| policy.policy != ReplicationPolicy::Majority.to_string());
+        all.extend(policy.filter(|policy| !policy.satisfied).map(|policy| {
             let missing = policy.missing.join(", ");
             let message = format!("the replication policy {} requires {missing}, which is unavailable", policy.policy);
             let remedy = "restore those members, or relax the setting `synchronous` with `quoratectl settings`";

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use quorate_datadir::usage::DirectoryUsage;
 use quorate_findings::FindingReason as Reason;
 use quorate_member::health::NEARLY_FULL_PERCENT;
+use quorate_member::volume::LogPressure;
 use quorate_process::size;
 use quorate_proto::quorate::v1::ClusterFinding;
 use quorate_proto::quorate::v1::cluster_finding::Severity::{Critical, Notice, Warning};
@@ -25,6 +27,10 @@ pub(in crate::api::quorate) struct SpaceFacts {
     /// The quota, or less if the quota does not fit.
     pub data_limit: u64,
     pub free_bytes: u64,
+    /// `u64::MAX` if the size is unknown.
+    pub volume_bytes: u64,
+    pub usage: Option<DirectoryUsage>,
+    pub pressure: LogPressure,
     pub shortfall_bytes: u64,
     /// Whether this member refuses puts.
     pub is_full: bool,
@@ -71,11 +77,12 @@ impl SpaceFacts {
     }
 
     fn of_checkpoint(&self, name: &str) -> Option<ClusterFinding> {
+        let free_volume = self.volume_remedy();
         let (message, remedy) = match (self.is_checkpoint_damaged, &self.checkpoint_failure) {
             (false, None) => return None,
             (false, Some(why)) => (
                 format!("{name} cannot write a checkpoint, so its log grows until it is out of space: {why}"),
-                if self.is_failure_of_disk { super::disk::CHECK_DISK } else { FREE_VOLUME },
+                if self.is_failure_of_disk { super::disk::CHECK_DISK } else { &free_volume },
             ),
             (true, None) => (
                 format!("the checkpoint of {name} is damaged, and is being rewritten from memory"),
@@ -94,9 +101,13 @@ impl SpaceFacts {
         let usage = format!("the data uses {} of {}", size(self.data_bytes), size(self.data_limit));
         let is_nearly_full = self.data_bytes >= self.data_limit / 100 * NEARLY_FULL_PERCENT;
         if self.is_memory_low && !is_nearly_full {
-            let message = format!("{REFUSED} by {name}, whose memory is almost exhausted; {usage}");
             let remedy = "raise its memory limit, or move other programs out of its machine or cgroup";
-            Some(finding(Critical, Reason::StoreFull, name, message, remedy))
+            let message = format!("the memory of {name} is almost exhausted; {usage}");
+            Some(if self.is_full || self.is_leader_full {
+                finding(Critical, Reason::StoreFull, name, format!("{REFUSED}: {message}"), remedy)
+            } else {
+                finding(Warning, Reason::MemoryLow, name, message, remedy)
+            })
         } else if self.is_full && !self.is_refused_for_disk {
             Some(finding(Critical, Reason::StoreFull, "", format!("{REFUSED}: {usage}"), FREE_SPACE))
         } else if self.is_leader_full {
@@ -128,7 +139,45 @@ impl SpaceFacts {
             }
             (false, false) => return None,
         };
-        Some(finding(severity, reason, name, message, FREE_VOLUME))
+        let rationed = match self.pressure {
+            LogPressure::None | LogPressure::Low => "",
+            LogPressure::High => ". Deletions are refused too, unless they remove more than 1/64 of the data",
+            LogPressure::Critical => ". Deletions are refused too, unless they remove half of the data",
+        };
+        let users = self.usage.as_ref().map(|usage| self.space_users(usage)).unwrap_or_default();
+        Some(finding(severity, reason, name, format!("{message}{users}{rationed}"), &self.volume_remedy()))
+    }
+
+    /// Lists what uses the volume, largest first.
+    fn space_users(&self, usage: &DirectoryUsage) -> String {
+        let mut users = vec![
+            ("checkpoints", usage.checkpoint_bytes),
+            ("the log and its reserve", usage.log_bytes),
+            ("registers", usage.register_bytes),
+        ];
+        users.extend(usage.leftovers.iter().map(|(path, bytes)| (path.as_str(), *bytes)));
+        let known_bytes = users.iter().fold(self.free_bytes, |sum, (_, bytes)| sum.saturating_add(*bytes));
+        users.extend(
+            (self.volume_bytes != u64::MAX).then(|| ("other files", self.volume_bytes.saturating_sub(known_bytes))),
+        );
+        users.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+        let shown = users.iter().filter(|(_, bytes)| *bytes >= users[0].1 / 1_000);
+        format!(
+            ". It is used by {}",
+            Vec::from_iter(shown.map(|(what, bytes)| format!("{what} ({})", size(*bytes)))).join(", ")
+        )
+    }
+
+    fn volume_remedy(&self) -> String {
+        let leftovers = Vec::from_iter(self.usage.iter().flat_map(|usage| &usage.leftovers).map(|(path, _)| &**path));
+        if leftovers.is_empty() {
+            return FREE_VOLUME.to_owned();
+        }
+        format!(
+            "expand the volume, or move to another volume what a recovery or a repair has left: {}. Do not remove other \
+             files from the data directory",
+            leftovers.join(", ")
+        )
     }
 }
 
@@ -142,7 +191,7 @@ pub(super) fn prefer_cause(all: &mut Vec<ClusterFinding>) {
         }
     }
     // Members learn of a refusal at different times.
-    if all.iter().any(|found| is_general(found) && !is_secondhand(found)) {
+    if all.iter().any(is_general) {
         all.retain(|found| found.reason != Reason::StoreNearlyFull && found.reason != Reason::StoreFilling);
     }
     let (mut of_cluster, of_members): (Vec<_>, Vec<_>) =
@@ -199,6 +248,8 @@ mod tests {
     #[test]
     fn a_full_store_is_not_also_reported_as_nearly_full() {
         let members = [with(|facts| facts.data_bytes = 950), with(|facts| facts.is_full = true)];
+        assert_eq!(reasons(&members), ["Critical StoreFull"]);
+        let members = [with(|facts| facts.data_bytes = 950), with(|facts| facts.is_leader_full = true)];
         assert_eq!(reasons(&members), ["Critical StoreFull"]);
     }
 

@@ -69,6 +69,10 @@ fn each_fault_of_a_member_has_its_finding() {
     check("Warning PeerUrlMismatch m0", |own| own.peer_url_mismatch = Some(Default::default()));
     check("Warning RegistersLost m0", |own| own.disk.register_fault = "lost".into());
     check("Critical ReplicationUnsatisfied", |own| own.status.replication = Some(Replication::default()));
+    check("", |own| own.status.replication = Some(Replication { policy: "MAJORITY".into(), ..Replication::default() }));
+    check("Warning MemoryLow m0", |own| own.space.is_memory_low = true);
+    check("", |own| (own.upgrade.data_limit, own.space.data_bytes) = (Some(1_000), 899));
+    check("Warning UpgradeWouldRefuse m0", |own| (own.upgrade.data_limit, own.space.data_bytes) = (Some(1_000), 900));
     check("Warning MemberDown m2", silence_follower);
     check("Warning MemberBehind m2", |own| own.status.progress[0].behind_ms = Some(5_000));
     check("Notice MemberJoining m2", |own| {

@@ -110,7 +110,10 @@ impl Call<ReplicaApi> {
             format!(
                 "needs more than its quota of {quota_bytes} bytes: raise --quota-backend-bytes to match the source cluster"
             )
-        } else if self.handle().memory().is_low() || self.handle().disk().is_low() {
+        } else if self.handle().memory().is_low()
+            || self.handle().disk().is_low()
+            || self.handle().fullness().is_rationing()
+        {
             "is low on memory or disk space: give its members as much memory and disk space as the source cluster's members have".to_owned()
         } else {
             return Ok(());

@@ -120,6 +120,17 @@ pub struct EtcdEvent {
 }
 
 impl ReplicaCommand {
+    /// Whether the command comes from the source, which sends such commands without end.
+    pub fn is_copied(&self) -> bool {
+        matches!(
+            self,
+            ReplicaCommand::Entry { .. }
+                | ReplicaCommand::Etcd { .. }
+                | ReplicaCommand::Report { .. }
+                | ReplicaCommand::Stage { .. }
+        )
+    }
+
     /// Wraps an entry of the source's log.
     ///
     /// If the entry is itself a replica command, the command is dropped unless it is `Follow`, `Demote` or `Resume`.
