@@ -1,5 +1,7 @@
 //! Detects that a rolling update has made a running member worse than those that it has not reached.
 
+use quorate_findings::FindingReason;
+
 use super::health::{is_up, runs};
 use crate::model::member::MemberRecord;
 use crate::pass::Pass;
@@ -32,7 +34,14 @@ fn symptom(pass: &Pass<'_>, record: &MemberRecord, outdated: &[&MemberRecord]) -
     let is_new = |has: &dyn Fn(&MemberRecord) -> bool| has(record) && !outdated.iter().any(|old| has(old));
     let full = |record: &MemberRecord| {
         let report = pass.view.report(record)?;
-        report.alarms.as_ref().filter(|alarms| alarms.no_space.contains(&report.member_id))
+        // From release 0.7, a member raises no alarm while a majority has space, which the next update could end.
+        let mut findings = pass.view.observed.findings.iter();
+        let is_low = findings.any(|found| found.reason == FindingReason::MemoryLow && found.member == record.name);
+        report.alarms.as_ref().filter(|alarms| {
+            is_low
+                || alarms.no_space.contains(&report.member_id)
+                || (1..alarms.size_bytes).contains(&alarms.quota_bytes)
+        })
     };
     let keeps_crashing = |record: &MemberRecord| {
         record.pod.as_ref().is_some_and(|pod| pod.restarts >= CRASHES_MIN && pod.last_exit.as_deref() == Some("Error"))
@@ -46,7 +55,7 @@ fn symptom(pass: &Pass<'_>, record: &MemberRecord, outdated: &[&MemberRecord]) -
     let may_be_resized = base_hash(record).is_some() && outdated.iter().any(|old| base_hash(old) == base_hash(record));
     if let Some(alarms) = full(record).filter(|_| is_new(&|member| full(member).is_some())) {
         let (size, quota) = (alarms.size_bytes >> 20, alarms.quota_bytes >> 20);
-        Some(format!("refuses puts: it has {size} Mi of data and a quota of {quota} Mi"))
+        Some(format!("is out of space: it has {size} Mi of data and a quota of {quota} Mi"))
     } else if is_recent && is_new(&was_out_of_memory) {
         Some("ran out of memory (OOMKilled)".to_owned())
     } else if is_recent && !may_be_resized && is_new(&keeps_crashing) {

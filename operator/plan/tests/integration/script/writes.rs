@@ -13,10 +13,10 @@ impl Stage {
 
     pub(super) fn change_writes(&mut self, words: &[&str]) -> Option<()> {
         match *words {
-            // Raise the NOSPACE alarm only on the named member, as happens when that member is short of memory.
-            ["nospace", name, mebibytes] => {
+            // Set the size of the data on one member. `nospace` also raises the NOSPACE alarm there.
+            [word @ ("nospace" | "holds"), name, mebibytes] => {
                 let alarms = self.report(Some(&full(name)))?.alarms.as_mut()?;
-                alarms.no_space.push(id_of(name));
+                alarms.no_space.extend((word == "nospace").then(|| id_of(name)));
                 (alarms.size_bytes, alarms.quota_bytes) = (mebibytes.parse::<u64>().ok()? << 20, QUOTA_MIB << 20);
             }
             ["largest-prefix", name, kibibytes, history] => {
