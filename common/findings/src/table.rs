@@ -97,7 +97,7 @@ reasons! {
         meaning: "A member's volume is full. The finding is critical if puts are refused.",
         remedy: "Expand the volume, or remove other programs' files from it. From the data directory, move only what \
                  the finding's remedy names.",
-        page: "operate/storage.md#when-space-runs-out",
+        page: "operate/storage.md#a-full-volume",
     }
     DiskStalled {
         // It can cause `LinkDown`: a member accepts a restarted peer only after recording that start on its disk.
@@ -170,7 +170,7 @@ reasons! {
         rank: Cause(62),
         meaning: "A member is almost out of memory. Puts continue, because a majority has enough.",
         remedy: "Raise its memory limit, or move other programs out of its machine or cgroup.",
-        page: "operate/storage.md#when-space-runs-out",
+        page: "operate/storage.md#a-follower-without-space",
     }
     StoreNearlyFull {
         rank: Independent,
@@ -191,7 +191,7 @@ reasons! {
         rank: Independent,
         meaning: "Requests that succeed now will be refused once the cluster version has risen.",
         remedy: "Keep the hold on the cluster version until you have changed the clients or expanded the volume.",
-        page: "operate/upgrades.md#the-cluster-version",
+        page: "operate/upgrades.md#upgrade-the-members",
     }
     QuotaTooLarge {
         rank: Independent,
@@ -218,14 +218,14 @@ reasons! {
         meaning: "A member's volume could not hold the next full checkpoint.",
         remedy: "Expand the volume, or remove other programs' files from it. From the data directory, move only what \
                  the finding's remedy names.",
-        page: "operate/storage.md#when-space-runs-out",
+        page: "operate/storage.md#a-full-volume",
     }
     CheckpointFailed {
         rank: Effect,
         meaning: "A checkpoint did not fit on a member's volume or could not be written, so its log keeps growing.",
         remedy: "Expand the volume, or remove other programs' files from it. From the data directory, move only what \
                  the finding's remedy names.",
-        page: "operate/storage.md#when-space-runs-out",
+        page: "operate/storage.md#a-full-volume",
     }
     CheckpointDamaged {
         rank: Independent,

@@ -32,8 +32,8 @@ const READS: u64 = 50;
 const WRITES: u64 = 50;
 const READ_LIMIT: Duration = Duration::from_secs(10);
 
-/// The log message of a member whose log write is waiting for disk space.
-const WAITS: &str = "a write is waiting for disk space";
+/// The log messages of a member that has paused, and of one whose log write is waiting for disk space.
+const WAITS: [&str; 2] = ["no space for the leader's entries", "a write is waiting for disk space"];
 
 /// The observed effect of a full disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,7 +114,8 @@ async fn shows(campaign: &mut Campaign, victims: &[usize], log_from: &[u64]) -> 
                 return Ok(Shown::Ended);
             }
             let is_alone = victims.len() == 1;
-            if is_alone && campaign.members.list[victim].log_since(log_from[victim]).contains(WAITS) {
+            let log = campaign.members.list[victim].log_since(log_from[victim]);
+            if is_alone && WAITS.iter().any(|message| log.contains(message)) {
                 writes_go_on(campaign).await?;
                 return Ok(Shown::Waits);
             }

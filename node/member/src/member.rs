@@ -382,7 +382,7 @@ impl Member {
             }
             core::Effect::Send { to, msg, after } => out.push(MemberEffect::Send { to, msg, after }),
             core::Effect::Commit { entries } => out.push(MemberEffect::Commit { entries }),
-            core::Effect::ReadAt { token, index } => self.on_read_index(token, index, out),
+            core::Effect::ReadAt { token, index } => self.on_read_index(now, token, index, out),
             core::Effect::Resolve { token, outcome } => self.on_outcome(now, token, outcome, out),
             core::Effect::Acked { peer, durable } => self.watching.note_held(now, peer, durable),
             core::Effect::SendSnapshot { to, term } => out.push(MemberEffect::SendSnapshot { to, term }),

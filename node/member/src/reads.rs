@@ -59,10 +59,14 @@ impl Member {
         self.step_core(now, core::Input::Read { token, mode }, out);
     }
 
-    pub(crate) fn on_read_index(&mut self, token: Token, index: Index, out: &mut Vec<MemberEffect>) {
+    pub(crate) fn on_read_index(&mut self, now: Time, token: Token, index: Index, out: &mut Vec<MemberEffect>) {
         let Some(Request::Read { since: asked, .. }) = self.requests.remove(&token) else { return };
         if self.reads.confirmed.is_none_or(|known| known.asked < asked) {
             self.reads.confirmed = Some(Confirmed { asked, index });
+        }
+        if self.pauses_before(now, index, out) {
+            // Keep the read here, where a long pause fails it.
+            return self.await_entry(asked, token, index, out);
         }
         out.push(MemberEffect::ReadAt { token, index });
     }

@@ -119,6 +119,11 @@ impl VolumeUse {
         available_bytes.saturating_sub(2 * self.vote_bytes()).min(bytes + METADATA_BYTES)
     }
 
+    /// The most data that a deletion may leave, so that the following checkpoint fits.
+    pub fn remainder_bytes_max(&self) -> u64 {
+        self.usable_bytes().saturating_sub(2 * self.vote_bytes() + self.deletion_bytes)
+    }
+
     /// The space that is missing for a full checkpoint of this size and the log's margin.
     pub fn shortfall(&self, full_bytes: u64) -> u64 {
         let available_bytes = self.free_bytes.saturating_add(self.reserved_bytes + self.retiring_bytes);

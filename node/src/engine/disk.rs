@@ -75,7 +75,7 @@ impl DiskHealth {
     }
 
     /// The last measurement of the volume.
-    pub(super) fn volume(&self) -> VolumeUse {
+    pub(crate) fn volume(&self) -> VolumeUse {
         **self.volume.load()
     }
     /// The size of the log on disk.

@@ -94,6 +94,14 @@ impl Drop for Reading<'_> {
 }
 
 impl Shared {
+    /// Adapts the limits and the reserved space to the current data.
+    pub(crate) fn note_data(&self) {
+        let (view, snapshots) = (self.state.view(), &self.files.snapshots);
+        self.memory.note_data(&view);
+        snapshots.reserve_for_deletion(&view);
+        snapshots.limit_snapshots(self.memory.snapshot_bytes_max(&view));
+    }
+
     pub fn incarnation_of(&self, state: &quorate_state::Overview) -> u64 {
         // A replica cluster uses the incarnation of its source cluster, even if that is lower than the incarnation in
         // which the replica's own log began.

@@ -107,7 +107,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let ending = Arc::new(());
     let shared = Arc::new(origin.shared(&node, state.reader(), checkpoints, &ending)?);
     // A member that restarts on a full volume must refuse its first put.
-    opened.files.snapshots.reserve_for_deletion(&state.reader().view());
+    shared.note_data();
     log_thread::measure(&mut opened.log, &shared)?;
     let origin = Origin { args: &args, opened: &opened, boot_nonce, starting_point };
     let is_activated = shared.status.load().is_activated;

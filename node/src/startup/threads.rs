@@ -66,12 +66,7 @@ impl Threads<'_> {
         {
             let shared = self.shared.clone();
             spawn("memory", move || {
-                let view = || {
-                    let view = shared.state.view();
-                    shared.files.snapshots.reserve_for_deletion(&view);
-                    view
-                };
-                memory::watch(&shared.memory, view, || shared.is_ending(), || *shared.resting.borrow())
+                memory::watch(&shared.memory, || shared.note_data(), || shared.is_ending(), || *shared.resting.borrow())
             })?;
         }
         let log = {

@@ -163,6 +163,15 @@ impl Memory {
             .filter(|bytes| *bytes < self.data_limit())
     }
 
+    /// Returns the largest snapshot that would fit, if members with more memory have grown the data beyond this
+    /// member's quota. Loading a larger one would get the process killed, again after each restart.
+    pub(crate) fn snapshot_bytes_max(&self, view: &View) -> Option<u64> {
+        let held_bytes = if self.is_low() { view.size_bytes() } else { view.live_bytes() };
+        // The snapshot is assumed to have keys and values of the same sizes.
+        let percent = view.full_run_bytes() * 100 / view.size_bytes().max(1);
+        (held_bytes > self.quota_bytes()).then(|| self.limit_bytes() / 4 * 3 / 100 * percent.min(100))
+    }
+
     /// The size of a full checkpoint of the recent state.
     pub(crate) fn full_checkpoint_bytes(&self) -> u64 {
         locked(&self.data).full_checkpoint_bytes
@@ -313,7 +322,7 @@ pub(crate) fn shortage_probe() -> impl Fn(u64) -> bool + Sync {
 /// Refreshes the limits and the sizing periodically until the member stops.
 pub(crate) fn watch(
     memory: &Memory,
-    view: impl Fn() -> Arc<View>,
+    note_data: impl Fn(),
     is_ending: impl Fn() -> bool,
     is_resting: impl Fn() -> bool,
 ) {
@@ -324,7 +333,7 @@ pub(crate) fn watch(
             memory.configure_allocator();
         }
         std::thread::sleep(if is_resting() && !memory.is_low() { RESTING_SURVEY_EVERY } else { SURVEY_EVERY });
-        memory.note_data(&view());
+        note_data();
         memory.survey();
     }
 }
@@ -416,6 +425,19 @@ mod tests {
         assert_eq!(quota_mib("pods/member/memory.max", ClusterVersion::V0_5), 1000);
         assert_eq!(quota_mib("pods/memory.max", ClusterVersion::V0_6), 1000);
         assert_eq!(quota_mib("pods/member/memory.high", ClusterVersion::V0_6), 1800);
+    }
+
+    #[test]
+    fn snapshots_are_limited_only_above_the_own_quota() {
+        let (root, mut state) = (machine(&[]), quorate_state::Machine::new());
+        let put = quorate_state::Put { key: "k".into(), value: vec![0; 2_000].into(), ..Default::default() };
+        state.apply(1, 1, Some(&put.into()));
+        let limit_mib = |quota| {
+            Memory::open_at(root.path(), root.path(), quota)
+                .snapshot_bytes_max(&state.view())
+                .map(|bytes| bytes.div_ceil(MIB))
+        };
+        assert_eq!([3_000, 1_000].map(limit_mib), [None, Some(768)]);
     }
 
     #[test]

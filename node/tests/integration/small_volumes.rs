@@ -155,5 +155,11 @@ async fn puts_continue_when_only_the_volume_of_the_leader_is_full() {
     fill(&cluster, leader);
     overwrite(follower, KEYS).await.expect("a majority has space");
     assert_ne!(cluster.leader().await, leader);
-    await_finding(&cluster.members[leader], "DiskFull").await;
+    let full = &cluster.members[leader];
+    await_finding(full, "DiskFull").await;
+    until("the pause", || async { full.why_not_ready().filter(|why| why.contains("no space")) }).await;
+    for _ in 0..5 {
+        let refused = full.get("a").await.expect_err("it lacks entries");
+        assert!(refused.message().contains("no space for the leader's entries"), "{refused}");
+    }
 }

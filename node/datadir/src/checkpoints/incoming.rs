@@ -116,6 +116,12 @@ impl IncomingSnapshot {
     /// Starts or resumes receiving a snapshot, superseding any other stream.
     pub fn begin(snapshots: &Arc<Snapshots>, meta: SnapshotMeta, runs: Vec<RunFile>) -> Result<IncomingSnapshot> {
         check_runs(&meta, &runs)?;
+        let (bytes, bytes_max) =
+            (runs.iter().map(|run| run.bytes).fold(0, u64::saturating_add), snapshots.space().snapshot_bytes_max);
+        if bytes_max.is_some_and(|most| bytes > most) {
+            let why = format!("its {} MiB would not fit in memory: raise the memory limit of this member", bytes >> 20);
+            return Err(std::io::Error::new(std::io::ErrorKind::OutOfMemory, why).into());
+        }
         let dir = snapshots.incoming_dir();
         let mut slot = snapshots.slot();
         ensure!(!slot.is_staged, "another snapshot is waiting to be installed");

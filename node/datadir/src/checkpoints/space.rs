@@ -28,6 +28,7 @@ pub(super) struct SharedSpace {
     loans: Vec<Weak<AtomicU64>>,
     /// The highest [`View::deletion_bytes`] since the last full checkpoint, which includes the keys deleted since then.
     pub deletion_bytes: u64,
+    pub snapshot_bytes_max: Option<u64>,
 }
 
 impl Snapshots {
@@ -39,6 +40,11 @@ impl Snapshots {
     pub fn reserve_for_deletion(&self, view: &View) {
         let mut space = self.space();
         space.deletion_bytes = space.deletion_bytes.max(view.deletion_bytes());
+    }
+
+    /// Refuses snapshots whose files are larger than `bytes`, because they would not fit in memory.
+    pub fn limit_snapshots(&self, bytes: Option<u64>) {
+        self.space().snapshot_bytes_max = bytes;
     }
 
     /// Makes the log provide the space of all loans, and measures the volume. `written_bytes` returns how much of the

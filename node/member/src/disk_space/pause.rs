@@ -3,7 +3,7 @@
 //! The follower ignores them, as if they were lost, before they reach its log. It therefore keeps enough space to vote
 //! and to receive a small snapshot. The leader repeats the entries, so the pause ends by itself.
 
-use quorate_raft::types::{Entry, Payload, Time};
+use quorate_raft::types::{Entry, Index, Payload, Time};
 use quorate_raft::wire::Msg;
 
 use super::{Space, growth};
@@ -52,13 +52,26 @@ impl Member {
                 |entry: &Entry| matches!(&entry.payload, Payload::Data(data) if growth(&self.state, data).is_some());
             entries.iter().any(|entry| entry.index <= *commit && adds_data(entry))
         };
-        // Within its own quota, the data is not why memory is low, and a pause would only cost a copy of it.
-        let is_outgrown = own.is_memory_low && self.overview.charged_bytes() > own.quota_bytes;
-        let is_backed_up = (is_outgrown || own.is_log_blocked) && !is_needed;
+        let is_backed_up = (self.is_outgrown() || own.is_log_blocked) && !is_needed;
         let fits = !is_backed_up && own.volume.admits_entries(bytes as u64, is_needed, is_missed);
         let since = self.space.pause.map_or(now, |pause| pause.since);
         self.set_pause(now, (!fits).then_some(FollowerPause { since, is_needed }), out);
         fits
+    }
+
+    /// Within its own quota, the data is not why memory is low, and a pause would only cost a copy of it.
+    fn is_outgrown(&self) -> bool {
+        self.space.own.is_memory_low && self.overview.charged_bytes() > self.space.own.quota_bytes
+    }
+
+    /// Whether this member lacks the committed entry at `index`, and is short of space. It then counts as paused until
+    /// it stores something, because a member that needs a snapshot gets no entries that it could decline.
+    pub(crate) fn pauses_before(&mut self, now: Time, index: Index, out: &mut Vec<MemberEffect>) -> bool {
+        let is_missing = index > self.node().last_index();
+        if is_missing && !self.space.is_paused() && (self.space.own.is_disk_low() || self.is_outgrown()) {
+            self.set_pause(now, Some(FollowerPause { since: now, is_needed: false }), out);
+        }
+        is_missing && self.space.is_paused()
     }
 
     pub(crate) fn set_pause(&mut self, now: Time, pause: Option<FollowerPause>, out: &mut Vec<MemberEffect>) {

@@ -143,6 +143,9 @@ impl Driver {
         let (leader, slow) = (raft.leader.map(|leader| (leader, raft.term)), self.member.slow_mark());
         counts.log_delays(now, raft.is_stalled, slow);
         let cut_off = self.member.why_cut_off(now);
+        if let Some(why) = cut_off.filter(|_| cut_off != self.out.shared.status.load().cut_off) {
+            tracing::warn!("this member is not ready, because {why}");
+        }
         self.out.shared.status.store(Arc::new(NodeStatus {
             raft,
             delays: self.member.delays(),

@@ -35,6 +35,7 @@ impl Call<AdminApi> {
                 volume_bytes: handle.memory().sizing().limits.volume_bytes,
                 usage: handle.disk().usage.load().as_deref().cloned(),
                 pressure: handle.fullness().pressure(),
+                remainder_bytes_max: handle.disk().volume().remainder_bytes_max(),
                 shortfall_bytes: handle.disk().shortfall_bytes(),
                 is_full: handle.fullness().is_here(),
                 is_leader_full: node.raft.leader.is_some() && handle.fullness().is_at_leader(),

@@ -31,6 +31,8 @@ pub(in crate::api::quorate) struct SpaceFacts {
     pub volume_bytes: u64,
     pub usage: Option<DirectoryUsage>,
     pub pressure: LogPressure,
+    /// See [`quorate_member::volume::VolumeUse::remainder_bytes_max`].
+    pub remainder_bytes_max: u64,
     pub shortfall_bytes: u64,
     /// Whether this member refuses puts.
     pub is_full: bool,
@@ -100,10 +102,11 @@ impl SpaceFacts {
     fn of_data(&self, name: &str) -> Option<ClusterFinding> {
         let usage = format!("the data uses {} of {}", size(self.data_bytes), size(self.data_limit));
         let is_nearly_full = self.data_bytes >= self.data_limit / 100 * NEARLY_FULL_PERCENT;
-        if self.is_memory_low && !is_nearly_full {
+        let is_refused = self.is_full || self.is_leader_full;
+        if self.is_memory_low && !(is_refused && is_nearly_full) {
             let remedy = "raise its memory limit, or move other programs out of its machine or cgroup";
             let message = format!("the memory of {name} is almost exhausted; {usage}");
-            Some(if self.is_full || self.is_leader_full {
+            Some(if is_refused {
                 finding(Critical, Reason::StoreFull, name, format!("{REFUSED}: {message}"), remedy)
             } else {
                 finding(Warning, Reason::MemoryLow, name, message, remedy)
@@ -144,8 +147,17 @@ impl SpaceFacts {
             LogPressure::High => ". Deletions are refused too, unless they remove more than 1/64 of the data",
             LogPressure::Critical => ". Deletions are refused too, unless they remove half of the data",
         };
+        let target = (self.is_disk_low && self.data_bytes > self.remainder_bytes_max).then(|| {
+            format!(". Removing data frees space only if less than {} of it remains", size(self.remainder_bytes_max))
+        });
         let users = self.usage.as_ref().map(|usage| self.space_users(usage)).unwrap_or_default();
-        Some(finding(severity, reason, name, format!("{message}{users}{rationed}"), &self.volume_remedy()))
+        Some(finding(
+            severity,
+            reason,
+            name,
+            format!("{message}{users}{}{rationed}", target.unwrap_or_default()),
+            &self.volume_remedy(),
+        ))
     }
 
     /// Lists what uses the volume, largest first.
