@@ -20,6 +20,7 @@ use crate::diagnosis::oracle::await_diagnosis;
 use crate::diagnosis::remedies::quoted_commands;
 use crate::explore;
 use crate::explore::rig::{ExplorerRig, PeerRouting};
+use crate::members::admin_status;
 use crate::scenario::ScenarioReport;
 use flags::FlagStyle;
 use oracle::LifeOracle;
@@ -109,6 +110,7 @@ impl LifeExplorer {
                 }
             }
             self.settle(MEMBERS).await?;
+            self.await_register_handover().await?;
             let victims = if self.rng.u8(..6) == 0 { self.force_new_cluster().await? } else { self.damage().await? };
             for _ in 0..self.rng.usize(1..4) {
                 let at = if self.rng.bool() { victims[0] } else { self.rng.usize(..MEMBERS) };
@@ -155,6 +157,20 @@ impl LifeExplorer {
             self.observe().await?;
         }
         Ok(())
+    }
+
+    /// Waits until the registers no longer depend on a replaced member. Until then, the loss of another directory would
+    /// be the loss of two copies out of three.
+    async fn await_register_handover(&mut self) -> Result<()> {
+        let end = Instant::now() + SETTLE_LIMIT;
+        loop {
+            let registers = admin_status(&self.rig.members[0].admin_url).await.ok().and_then(|status| status.registers);
+            if registers.as_ref().is_some_and(|registers| registers.old_members == registers.new_members) {
+                return Ok(());
+            }
+            ensure!(Instant::now() < end, "the registers are not handed over to the current voters: {registers:?}");
+            self.observe().await?;
+        }
     }
 
     async fn grow(&mut self) -> Result<()> {

@@ -331,9 +331,10 @@ pub(crate) fn of_refusal(refusal: &Refusal) -> Status {
         Refusal::ConfigMismatch { expected, current } => Status::failed_precondition(format!(
             "etcdserver: the membership configuration is {current:?}, not {expected:?}; read the configuration again before retrying"
         )),
-        Refusal::ChangeInFlight => {
-            Status::unavailable("etcdserver: another change of the configuration is under way; try again")
-        }
+        Refusal::ChangeInFlight => Status::unavailable(
+            "etcdserver: another change of the configuration is under way; try again. If a removal keeps failing, the \
+             registers may be waiting for unreachable members, and this member's log says how to continue",
+        ),
         Refusal::UnknownMember { .. } => member_not_found(),
         Refusal::AlreadyMember { .. } => Status::failed_precondition("etcdserver: member ID already exist"),
         Refusal::NotLearner { .. } => Status::failed_precondition("etcdserver: can only promote a learner member"),
