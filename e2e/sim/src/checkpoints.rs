@@ -30,6 +30,8 @@ pub(crate) struct CheckpointWriter {
     /// The compact revision of the last checkpoint that a low volume made due.
     pub compacted: i64,
     pub loan: SpaceLoan,
+    /// Whether the last snapshot that this member sent has failed. It then tolerates less obsolete data.
+    pub has_transfer_failed: bool,
 }
 
 impl Process {
@@ -38,7 +40,10 @@ impl Process {
         let (snapshots, log_bytes) = (&self.files.snapshots, self.backlog.up_to(checkpoint.meta.index).disk);
         snapshots.measure(&mut self.log, || 0)?;
         let costs = CheckpointCosts { log_bytes, ..snapshots.costs(checkpoint) };
-        let sizing = sizing.unwrap_or_else(|| Sizing::of(MemberLimits::default(), 0));
+        let mut sizing = sizing.unwrap_or_else(|| Sizing::of(MemberLimits::default(), 0));
+        if self.checkpoints.has_transfer_failed {
+            sizing.obsolete_bytes_max = sizing.sent_obsolete_bytes_max;
+        }
         Ok(snapshots.plan(&mut self.checkpoints.loan, |volume| costs.plan(volume, &sizing)))
     }
 

@@ -177,16 +177,27 @@ pub fn run_minority(seed: u64) -> Result<(), SimViolation> {
     let full = *rng.pick(&world.ids()).expect("there are members");
     world.fill_disk(full, false);
     for number in 0..KEYS {
+        // The log thread also measures the volume whenever it has written an eighth of a segment.
+        if number % (SEGMENT_BYTES / 8 / VALUE_BYTES as u64) == 0 {
+            world.measure_space(full)?;
+        }
         hold!(world.submit(&put(number))?, "I18 a put is refused although a majority has space");
     }
     hold!(world.current_view(full).is_none(), "the scenario has not exhausted the volume of {full}");
     world.write_through(full, &put(0))?;
     world.cycle_power(full)?;
+    // Obsolete segments are removed in the background.
+    world.pass(3_000_000)?;
+    let volume = world.process(full).expect("it runs").volume;
+    hold!(volume.remainder_bytes_max() > SEGMENT_BYTES / 2, "I18 {full} has spent its reserve needlessly: {volume:?}");
     let (leader, _) = world.serving_leader()?;
     world.crash(leader, false)?;
     world.wait_for("the vote of the full member", |world| world.leader())?;
     world.restart(leader)?;
-    world.shrink_to(SEGMENT_BYTES / 2 / VALUE_BYTES as u64)?;
+    // The member may have stored more entries while the majority needed it. Keep as much data as it now advises.
+    world.pass(3_000_000)?;
+    let remainder_bytes = world.process(full).expect("it runs").volume.remainder_bytes_max();
+    world.shrink_to(remainder_bytes / VALUE_BYTES as u64)?;
     (0..FLOOD_COMMANDS).try_for_each(|_| world.submit(&delete(KeyRange::one("absent"))).map(drop))?;
     world.wait_for("the full member to catch up", |world| world.current_view(full)).map(drop)
 }

@@ -127,9 +127,8 @@ impl World {
             return Ok(());
         }
         self.end_if_crashed(to)?;
-        if self.alive(from, life).is_none() {
-            return Ok(());
-        }
+        let Some(sender) = self.alive(from, life) else { return Ok(()) };
+        sender.checkpoints.has_transfer_failed = !ok;
         self.input(from, MemberInput::SnapshotSent { to, index: meta.index, ok })
     }
 
