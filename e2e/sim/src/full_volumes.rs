@@ -117,6 +117,14 @@ impl World {
         Ok(self.serving_leader()?.1.state_hash() != view.state_hash())
     }
 
+    /// Sends one of many puts. Like the log thread, the members measure their volumes after each eighth of a segment.
+    fn submit_put(&mut self, number: u64) -> Result<bool, SimViolation> {
+        if self.oracle.committed.len().is_multiple_of(SEGMENT_BYTES as usize / 8 / VALUE_BYTES) {
+            self.ids().into_iter().try_for_each(|id| self.measure_space(id))?;
+        }
+        self.submit(&put(number))
+    }
+
     fn write_through(&mut self, id: MemberId, command: &Command) -> Result<(), SimViolation> {
         let (token, began) = (self.token(), self.now);
         self.ask(id, token, TokenPurpose::Compaction);
@@ -154,7 +162,7 @@ pub fn run_flood(seed: u64, voters: u64, flood: CommandFlood) -> Result<(), SimV
     let mut rng = Rng::new(seed);
     let mut world = World::with_keys(&mut rng, voters)?;
     world.ids().into_iter().for_each(|id| world.fill_disk(id, false));
-    while world.submit(&put(rng.below(KEYS)))? {}
+    while world.submit_put(rng.below(KEYS))? {}
     (0..FLOOD_COMMANDS).try_for_each(|number| world.submit(&flood.command(number, &mut rng)).map(drop))?;
     world.ids().into_iter().try_for_each(|id| world.cycle_power(id))?;
     world.shrink_to(0)?;
@@ -177,11 +185,7 @@ pub fn run_minority(seed: u64) -> Result<(), SimViolation> {
     let full = *rng.pick(&world.ids()).expect("there are members");
     world.fill_disk(full, false);
     for number in 0..KEYS {
-        // The log thread also measures the volume whenever it has written an eighth of a segment.
-        if number % (SEGMENT_BYTES / 8 / VALUE_BYTES as u64) == 0 {
-            world.measure_space(full)?;
-        }
-        hold!(world.submit(&put(number))?, "I18 a put is refused although a majority has space");
+        hold!(world.submit_put(number)?, "I18 a put is refused although a majority has space");
     }
     hold!(world.current_view(full).is_none(), "the scenario has not exhausted the volume of {full}");
     world.write_through(full, &put(0))?;
