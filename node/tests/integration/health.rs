@@ -69,15 +69,20 @@ async fn every_member_reports_a_broken_link_and_a_wrong_clock_once() {
 fn a_replacement_at_the_same_address_is_a_notice_and_logs_no_warning() {
     let mut cluster = Testbed::start(3, &[]);
     let [first, _, third] = &mut cluster.members[..] else { unreachable!() };
-    ctl(first, "member remove m2");
-    third.kill();
-    std::fs::remove_dir_all(&third.data_dir).unwrap();
-    std::fs::remove_file(&third.log).unwrap();
-    ctl(first, &format!("member add m2 --learner --peer-urls {}", third.peer_url));
-    assert!(ctl(first, "status --cluster").contains("NOTICE MemberJoining"));
     third.flags.push("--initial-cluster-state=existing".to_owned());
-    third.start();
-    wait_for("a call for the former member", || third.log().contains("refused a peer").then_some(()));
-    ctl(third, "status --cluster");
+    let mut is_notice_seen = false;
+    // Members call a removed member only for a few seconds, and its replacement may take longer to start.
+    wait_for("a call for the former member", || {
+        ctl(first, "member remove m2");
+        third.kill();
+        std::fs::remove_dir_all(&third.data_dir).unwrap();
+        std::fs::remove_file(&third.log).unwrap();
+        ctl(first, &format!("member add m2 --learner --peer-urls {}", third.peer_url));
+        is_notice_seen = is_notice_seen || ctl(first, "status --cluster").contains("NOTICE MemberJoining");
+        assert!(is_notice_seen);
+        third.start();
+        ctl(third, "status --cluster");
+        third.log().contains("refused a peer").then_some(())
+    });
     assert_eq!(warnings(third, "refused a peer"), 0, "{}", third.log());
 }
