@@ -137,6 +137,8 @@ fn the_data_directory_is_accessed_only_through_a_volume() {
 fn only_the_calls_that_configure_the_c_library_are_unsafe() {
     let lint = ["unsafe", "code"].join("_");
     let mut files = rust_files(&root());
+    // The mutants are built from a copy of the source.
+    files.retain(|file| !file.starts_with(root().join("target")));
     files.retain(|file| std::fs::read_to_string(file).expect("source files are text").contains(&lint));
     assert_eq!(files, [root().join("common/process/src/c_library.rs")]);
 }
