@@ -69,26 +69,21 @@ async fn data_below_the_quota_fits_and_deleting_it_frees_a_full_volume() {
     let member = &cluster.members[0];
     member.put_surely("a", "b").await;
     overwrite(member, 5 * KEYS).await.expect("the data is below the quota");
-    until("the volume is reported", || async {
-        fill(&cluster, 0);
-        member
-            .status()
-            .await?
-            .findings
-            .into_iter()
-            .find(|found| found.reason.starts_with("Disk") && found.reason.ends_with("Full"))
+    // At first, the member can make room by replacing its log with a checkpoint.
+    until("the volume stays full", || async {
+        // Space that the log has lent to a checkpoint is not for this test to take.
+        if std::fs::metadata(mounted_dir(&cluster, 0).join("log/reserve.new")).is_ok_and(|file| file.len() >= 1 << 20) {
+            fill(&cluster, 0);
+        }
+        overwrite(member, 10).await.err().filter(|refused| refused.message().contains("space exceeded"))?;
+        // As log entries, these would take more than the reserve.
+        for _ in 0..700 {
+            let absent = pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() };
+            assert_eq!(member.kv().delete_range(absent).await.expect("is answered").into_inner().deleted, 0);
+        }
+        member.findings().await.into_iter().find(|found| found.reason == "DiskFull")
     })
     .await;
-    until("a put is refused", || async {
-        fill(&cluster, 0);
-        overwrite(member, 10).await.err().filter(|refused| refused.message().contains("space exceeded"))
-    })
-    .await;
-    // As log entries, these would take more than the reserve.
-    for _ in 0..700 {
-        let absent = pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() };
-        assert_eq!(member.kv().delete_range(absent).await.expect("is answered").into_inner().deleted, 0);
-    }
     delete_until_puts_resume(member).await;
 }
 
@@ -134,11 +129,11 @@ async fn deleting_the_data_frees_a_full_volume_after_the_log_has_used_its_reserv
     let prepare = format!("cp -a {}/. . && rm -f log/*.new && ! cat /dev/zero > ballast", saved.display());
     run_on_volume(&mut cluster, 0, &prepare);
     cluster.leader().await;
+    await_finding(&cluster.members[0], "DiskFull").await;
     delete_until_puts_resume(&cluster.members[0]).await;
 }
 
 async fn delete_until_puts_resume(member: &Member) {
-    await_finding(member, "DiskFull").await;
     let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
     member.kv().delete_range(all).await.expect("deletes are accepted");
     compact(member).await;
