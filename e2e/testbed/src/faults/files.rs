@@ -22,7 +22,11 @@ impl FileDamage {
     /// Changes the file in place, so that a process that has it open is affected too.
     pub fn apply(self, path: &Path) -> io::Result<()> {
         if self == FileDamage::Remove {
-            return if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+            return match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+                // A running member has added a file meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => self.apply(path),
+                removed => removed,
+            };
         }
         let (bytes, file) = (fs::read(path)?, fs::File::options().write(true).open(path)?);
         let end =
