@@ -331,6 +331,12 @@ pub enum CallError {
     TooManyRequests,
     #[error("cannot record the change in the data directory, so nothing was changed: {0}")]
     NotNoted(String),
+    #[error(
+        "cannot remove this voter until the registers are copied from the previous voters. Start those that are down, \
+         and try again. If they are permanently lost, set `registers-lost/MEMBER-ID` to `yes` for each, which gives up \
+         the values that only they held"
+    )]
+    RegistersMoving,
     #[error("refused: {0:?}")]
     Refused(Refusal),
     #[error("the leadership transfer timed out; the leader is unchanged")]

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, http, put_request, until, with_headers};
+use crate::common::{Cluster, http, put_request, with_headers};
 use quorate_proto::admin::v1 as admin;
 use quorate_proto::admin::v1::admin_client::AdminClient;
 use quorate_proto::etcdserverpb as pb;
@@ -482,10 +482,7 @@ async fn adding_a_learner_is_idempotent_and_checks_the_expected_configuration() 
     let mut operator = member.admin().await;
     // Wait until the member has published its name. Publishing the name is itself a membership change, and it blocks
     // other membership changes until it completes.
-    let status = until("the member has published its name", || async {
-        let status = member.cluster.members[0].status().await?;
-        status.members.iter().all(|m| !m.client_urls.is_empty()).then_some(status)
-    });
+    let status = member.cluster.members[0].await_published_urls();
     let at = status.await.committed_config_at.expect("the status has a configuration");
     let request = |expect| admin::AddLearnerRequest {
         expect: Some(expect),

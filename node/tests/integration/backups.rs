@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::{Output, Stdio};
 
-use crate::common::{Cluster, until};
+use crate::common::Cluster;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
@@ -80,11 +80,7 @@ async fn backup_and_restore_preserve_the_keys_despite_member_failures() {
     // The leader of the target cluster is paused before the restore's first write, and is never resumed.
     let mut copy = Cluster::start(3, &[]);
     for member in &copy.members {
-        until("a member knows that all members have started", || async {
-            let status = member.status().await?;
-            status.members.iter().all(|peer| !peer.client_urls.is_empty()).then_some(())
-        })
-        .await;
+        member.await_published_urls().await;
     }
     let leader = copy.leader().await;
     copy.members[leader].freeze();

@@ -204,6 +204,31 @@ async fn registers_survive_membership_changes_under_load() {
 
 #[tokio::test]
 #[ignore = "slow: `cargo xtask test slow`"]
+async fn a_removal_that_waits_for_lost_registers_names_a_remedy_that_works() {
+    let mut cluster = Cluster::start(3, &[]);
+    epoch(&cluster, &[0, 1, 2], |registers| registers.old_members.len() == 3).await;
+    let mut lost = Vec::new();
+    for at in [1, 2] {
+        lost.push(cluster.members[at].await_published_urls().await.member_id);
+        assert!(cluster.members[at].terminate());
+        std::fs::remove_dir_all(cluster.data_dir(at).join("registers")).expect("the directory can be removed");
+        cluster.run(at, "new");
+    }
+    let intact = &cluster.members[0];
+    let remove = |id| async move { intact.cluster().member_remove(MemberRemoveRequest { id }).await };
+    until("the first removal", || async { remove(lost[0]).await.ok() }).await;
+    until("the remedy is named", || async {
+        remove(lost[1]).await.expect_err("the copy is incomplete").message().contains("registers-lost/").then_some(())
+    })
+    .await;
+    for id in &lost {
+        intact.configure(&[(&format!("registers-lost/{id:x}"), "yes")]).await.expect("a valid setting");
+    }
+    until("the second removal", || async { remove(lost[1]).await.ok() }).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_member_without_its_register_file_stops_serving_registers() {
     let mut cluster = Cluster::start(3, &[]);
     epoch(&cluster, &[0, 1, 2], |_| true).await;

@@ -313,7 +313,9 @@ fn call_status(error: CallError) -> Status {
         CallError::TooLarge { .. } => too_large(),
         CallError::NoSpace => no_space(),
         CallError::TooManyRequests => Status::resource_exhausted(TOO_MANY_REQUESTS),
-        error @ (CallError::NotNoted(_) | CallError::Paused) => Status::unavailable(format!("etcdserver: {error}")),
+        error @ (CallError::NotNoted(_) | CallError::Paused | CallError::RegistersMoving) => {
+            Status::unavailable(format!("etcdserver: {error}"))
+        }
         CallError::TransferAborted => {
             Status::unavailable("etcdserver: request timed out, leader transfer took too long")
         }
@@ -331,10 +333,9 @@ pub(crate) fn of_refusal(refusal: &Refusal) -> Status {
         Refusal::ConfigMismatch { expected, current } => Status::failed_precondition(format!(
             "etcdserver: the membership configuration is {current:?}, not {expected:?}; read the configuration again before retrying"
         )),
-        Refusal::ChangeInFlight => Status::unavailable(
-            "etcdserver: another change of the configuration is under way; try again. If a removal keeps failing, the \
-             registers may be waiting for unreachable members, and this member's log says how to continue",
-        ),
+        Refusal::ChangeInFlight => {
+            Status::unavailable("etcdserver: another change of the configuration is under way; try again")
+        }
         Refusal::UnknownMember { .. } => member_not_found(),
         Refusal::AlreadyMember { .. } => Status::failed_precondition("etcdserver: member ID already exist"),
         Refusal::NotLearner { .. } => Status::failed_precondition("etcdserver: can only promote a learner member"),

@@ -164,9 +164,8 @@ pub(crate) async fn change_members(
         } else if left.is_empty() && matches!(change, Change::Remove { .. }) {
             return Err(CallError::Refused(Refusal::QuorumAtRisk { live_after: 0, quorum_after: 1 }));
         } else if is_late {
-            tracing::warn!(%leaving, "cannot remove this voter until its registers are copied to the new members; if unreachable \
-                members are permanently lost, set {REGISTERS_LOST}ID to yes for each");
-            return Err(CallError::Refused(Refusal::ChangeInFlight));
+            tracing::warn!(%leaving, "{}", CallError::RegistersMoving);
+            return Err(CallError::RegistersMoving);
         }
         sleep(CHANGE_POLL).await;
     }

@@ -122,6 +122,14 @@ impl Member {
         Some(self.admin().status(StatusRequest {}).await.ok()?.into_inner())
     }
 
+    /// Waits until this member knows the client URLs of all members, which each publishes after its start.
+    pub async fn await_published_urls(&self) -> StatusResponse {
+        until("all members have published their URLs", || async {
+            self.status().await.filter(|status| status.members.iter().all(|peer| !peer.client_urls.is_empty()))
+        })
+        .await
+    }
+
     pub async fn put(&self, key: &str, value: &str) -> Result<i64, Status> {
         Ok(self.kv().put(put_request(key, value)).await?.into_inner().header.map_or(0, |h| h.revision))
     }
