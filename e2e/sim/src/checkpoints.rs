@@ -40,10 +40,8 @@ impl Process {
         let (snapshots, log_bytes) = (&self.files.snapshots, self.backlog.up_to(checkpoint.meta.index).disk);
         snapshots.measure(&mut self.log, || 0)?;
         let costs = CheckpointCosts { log_bytes, ..snapshots.costs(checkpoint) };
-        let mut sizing = sizing.unwrap_or_else(|| Sizing::of(MemberLimits::default(), 0));
-        if self.checkpoints.has_transfer_failed {
-            sizing.obsolete_bytes_max = sizing.sent_obsolete_bytes_max;
-        }
+        let sizing = sizing.unwrap_or_else(|| Sizing::of(MemberLimits::default(), 0));
+        let sizing = sizing.of_rewrites(self.checkpoints.has_transfer_failed);
         Ok(snapshots.plan(&mut self.checkpoints.loan, |volume| costs.plan(volume, &sizing)))
     }
 
@@ -121,7 +119,7 @@ impl World {
         process.checkpoints.loan = SpaceLoan::default();
         let (since, changes) = (checkpoint.since.unwrap_or_default(), checkpoint.changes.clone());
         match process.write_checkpoint(checkpoint, plan) {
-            Ok(true) => {}
+            Ok(true) => process.checkpoints.has_transfer_failed &= plan != CheckpointPlan::Full,
             // An installed snapshot covers it.
             Ok(false) => return Ok(()),
             Err(error) => {

@@ -133,6 +133,12 @@ impl Sizing {
         }
     }
 
+    /// Tolerates less obsolete data after a failed snapshot transfer, because the receiver may have a smaller volume.
+    #[must_use]
+    pub fn of_rewrites(self, has_transfer_failed: bool) -> Sizing {
+        if has_transfer_failed { Sizing { obsolete_bytes_max: self.sent_obsolete_bytes_max, ..self } } else { self }
+    }
+
     /// The most data that fits, whatever the quota allows.
     pub fn data_bytes_max(&self) -> u64 {
         self.data_by_memory.min(self.data_by_volume)

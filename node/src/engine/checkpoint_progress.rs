@@ -97,13 +97,8 @@ impl CheckpointProgress {
         self.has_transfer_failed.load(Ordering::Relaxed)
     }
 
-    /// Tolerates less obsolete data after a failed snapshot transfer, because the receiver may have a smaller volume.
     pub(super) fn sizing_of_rewrites(&self, sizing: Sizing) -> Sizing {
-        if self.has_transfer_failed() {
-            Sizing { obsolete_bytes_max: sizing.sent_obsolete_bytes_max, ..sizing }
-        } else {
-            sizing
-        }
+        sizing.of_rewrites(self.has_transfer_failed())
     }
 
     /// Pauses the calling thread, so that the running checkpoint gains on the writes.
