@@ -137,8 +137,6 @@ fn the_data_directory_is_accessed_only_through_a_volume() {
 fn only_the_calls_that_configure_the_c_library_are_unsafe() {
     let lint = ["unsafe", "code"].join("_");
     let mut files = rust_files(&root());
-    // The mutants are built from a copy of the source.
-    files.retain(|file| !file.starts_with(root().join("target")));
     files.retain(|file| std::fs::read_to_string(file).expect("source files are text").contains(&lint));
     assert_eq!(files, [root().join("common/process/src/c_library.rs")]);
 }
@@ -531,7 +529,8 @@ fn files_with_extension(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in entries {
         let path = entry.expect("readable").path();
-        if path.is_dir() {
+        // The mutants are built from a copy of the source in `target`.
+        if path.is_dir() && !path.ends_with("target") {
             files.extend(files_with_extension(&path, extension));
         } else if path.extension().is_some_and(|e| e == extension) {
             files.push(path);
