@@ -118,6 +118,11 @@ impl RestorePoints {
             .map_or(Ok(()), |error| Err(error.into()))
     }
 
+    /// Returns a warning if a cluster that is unrelated to `own` has stored data in this folder.
+    pub fn foreign_data_warning(&self, own: HistoryId) -> Option<String> {
+        crate::selection::foreign_data_warning(&self.ends(), own)
+    }
+
     /// Returns warnings about everything that limits the log archive of `only`, or of any history.
     pub fn archive_warnings(&self, only: Option<HistoryId>) -> Vec<String> {
         let mut warnings = Vec::new();

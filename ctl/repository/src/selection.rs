@@ -36,6 +36,10 @@ impl std::fmt::Display for HistoryEnd {
 }
 
 impl HistoryEnd {
+    fn is_written(&self) -> bool {
+        self.revision > 1 || self.revision == UNKNOWN_REVISION || self.has_registers
+    }
+
     fn continues(&self, older: &HistoryEnd) -> bool {
         let (new, old) = (self.history, older.history);
         let is_restored = new.incarnation > old.incarnation.max(1);
@@ -46,15 +50,26 @@ impl HistoryEnd {
     }
 }
 
+/// Returns a warning if the folder has data of a cluster that is neither an ancestor nor a descendant of `own`.
+pub(crate) fn foreign_data_warning(ends: &[HistoryEnd], own: HistoryId) -> Option<String> {
+    let own = ends.iter().filter(|end| end.history == own).max_by_key(|end| end.revision)?;
+    let foreign = ends.iter().filter(|end| end.is_written() && !own.continues(end) && !end.continues(own));
+    foreign.max_by_key(|end| end.time).map(|other| {
+        format!(
+            "the folder holds another cluster's data, in {other}: restore that history if this cluster should have \
+             its data, and otherwise give this cluster another prefix"
+        )
+    })
+}
+
 /// Returns the most recently active backup history. Fails unless it descends from every other history that contains
 /// data, and began after they ended.
 pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
     // If a cluster loses its data and is recreated empty, backups of the empty cluster must not take precedence over
     // those of the original.
-    let is_written = |end: &HistoryEnd| end.revision > 1 || end.revision == UNKNOWN_REVISION || end.has_registers;
-    let Some(newest) = ends.iter().max_by_key(|end| (is_written(end), end.time)) else { return Ok(None) };
-    match ends.iter().find(|other| is_written(other) && !newest.continues(other)) {
-        None => ensure_began_last(newest, ends.iter().filter(|end| is_written(end))).map(|()| Some(newest.history)),
+    let Some(newest) = ends.iter().max_by_key(|end| (end.is_written(), end.time)) else { return Ok(None) };
+    match ends.iter().find(|other| other.is_written() && !newest.continues(other)) {
+        None => ensure_began_last(newest, ends.iter().filter(|end| end.is_written())).map(|()| Some(newest.history)),
         Some(other) => Err(AmbiguousHistory.error(format!(
             "the repository has data of different clusters, in {newest} and {other}: choose with --history or --backup"
         ))),
@@ -94,6 +109,11 @@ pub(crate) fn ensure_not_rolled_back(source: &str, chosen: HistoryWindow, ends: 
 }
 
 impl Inventory {
+    /// Returns a warning if a cluster that is unrelated to `own` has stored backups in this folder.
+    pub fn foreign_data_warning(&self, own: HistoryId) -> Option<String> {
+        foreign_data_warning(&self.ends(), own)
+    }
+
     /// The backups of one history, oldest first.
     pub fn of_history(&self, history: HistoryId) -> impl DoubleEndedIterator<Item = &StoredBackup> {
         self.backups.iter().filter(move |backup| backup.manifest.history == history)

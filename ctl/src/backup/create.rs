@@ -112,6 +112,7 @@ impl CreateBackupArgs {
         } else {
             repository.verify_archive(&mut points, history, ReplayScope::LatestState).await
         };
+        report.warnings.extend(points.foreign_data_warning(history));
         report.add_history(&points, history);
         match verified {
             Ok(verified) => {

@@ -136,6 +136,7 @@ impl CutBackupArgs {
             let (repository, mut own) = (root.child(&name), CommandReport::of_backup(backup));
             match repository.inventory().await {
                 Ok(inventory) => {
+                    own.warnings.extend(inventory.foreign_data_warning(backup.manifest.history));
                     own.add_pruned(&repository.prune_after(backup, &inventory, self.retention).await, "removed")
                 }
                 Err(error) => own.warnings.push(format!("retention was not applied: {error}")),

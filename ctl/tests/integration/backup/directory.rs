@@ -115,6 +115,9 @@ async fn retention_of_one_backup_history_does_not_expire_the_backups_of_another(
     assert_eq!(shell.ok("fetch out.db")["backup"]["name"], "restored");
     assert_eq!(shell.ok(&format!("fetch out.db --to-revision {revision}"))["backup"]["name"], "original");
 
+    let is_shared = |report: serde_json::Value| report["warnings"].to_string().contains("holds another cluster's data");
+    assert!(!is_shared(shell.cluster(&restored).ok("create --keep 1")));
+    assert!(is_shared(shell.cluster(&unrelated).ok("create --keep 1")), "an empty cluster starts beside the backups");
     put(&unrelated, "k", "unrelated").await;
     shell.cluster(&unrelated).ok("create --keep 1");
     shell.fails("fetch out.db --if-exists", "AmbiguousHistory");
