@@ -211,8 +211,10 @@ impl Member {
             }
             MemberInput::GiveUp { token } => self.give_up(token),
             MemberInput::Msg { from, msg } if self.links.ignores(from, &msg) => {}
-            MemberInput::Msg { ref msg, .. } if !self.has_space_for(now, msg, out) => {}
-            MemberInput::Msg { from, msg } => self.step_core(now, core::Input::Msg { from, msg }, out),
+            MemberInput::Msg { from, msg } => {
+                let msg = self.storable_part(now, msg, out);
+                self.step_core(now, core::Input::Msg { from, msg }, out);
+            }
             MemberInput::Peer { from, message } => self.on_peer_message(now, from, message, out),
             MemberInput::PeerGone { peer } => {
                 self.watching.forget_applied(peer);

@@ -34,8 +34,13 @@ impl Space {
 }
 
 impl Member {
-    /// Whether the core may receive this message.
-    pub(crate) fn has_space_for(&mut self, now: Time, msg: &Msg, out: &mut Vec<MemberEffect>) -> bool {
+    /// Returns the message that the core receives. An append that does not fit still proves that the leader is alive,
+    /// so it becomes a message that commits nothing and has no response.
+    pub(crate) fn storable_part(&mut self, now: Time, msg: Msg, out: &mut Vec<MemberEffect>) -> Msg {
+        if self.has_space_for(now, &msg, out) { msg } else { Msg::Commit { term: msg.term(), commit: 0 } }
+    }
+
+    fn has_space_for(&mut self, now: Time, msg: &Msg, out: &mut Vec<MemberEffect>) -> bool {
         let (Msg::Append { term, prev, entries, commit }, node) = (msg, self.node()) else { return true };
         let is_new = |entry: &Entry| {
             entry.index > node.commit() && node.entry_at(entry.index).is_none_or(|own| own.term != entry.term)

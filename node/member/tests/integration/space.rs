@@ -245,3 +245,15 @@ fn a_paused_follower_does_not_keep_its_clients_waiting() {
     bench.write(Token(3), "key", 1);
     assert_eq!(wait(&mut bench), []);
 }
+
+#[test]
+fn entries_that_do_not_fit_still_count_as_contact_with_the_leader() {
+    let mut bench = Bench::new(MemberSettings::default());
+    bench.follow(LEADER, 1);
+    bench.step(MemberInput::Space(free(64)));
+    let (contact, last_index) = (bench.member.node().status().leader_contact, bench.member.node().last_index());
+    bench.pass(50_000);
+    bench.append_puts(LEADER, 1, 1, 1);
+    assert_eq!(bench.member.node().last_index(), last_index);
+    assert!(bench.member.node().status().leader_contact > contact);
+}
