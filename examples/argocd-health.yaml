@@ -28,6 +28,10 @@ data:
     if ready.status == "True" then
       return {status = "Healthy", message = ready.message}
     end
+    local isPodDown = ready.reason == "PodStuck" or ready.reason == "NodeCordoned"
+    if isPodDown and conditions.Available ~= nil and conditions.Available.status ~= "True" then
+      return {status = "Degraded", message = ready.message}
+    end
     local byReason = {
       Paused = "Suspended", MemberFenced = "Suspended", WaitingForApproval = "Suspended",
       Unavailable = "Degraded", WritesRefused = "Degraded", ReconcileFailed = "Degraded", NotFollowing = "Degraded",

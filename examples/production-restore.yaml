@@ -4,11 +4,19 @@
 #   kubectl -n shop apply -f examples/production-restore.yaml
 #   kubectl -n shop wait --for=condition=Ready --timeout=10m -f examples/production-restore.yaml
 #
-# If you keep this cluster, give it a ConsistentScheduledBackup of its own.
+# After a test, delete the copy and its volumes:
+#
+#   kubectl -n shop delete -f examples/production-restore.yaml
+#   kubectl -n shop delete pvc -l quorate.dev/cluster=orders-restored
+#
+# If you keep this cluster instead, remove the annotation from this file, and add a ConsistentScheduledBackup for it.
 apiVersion: quorate.dev/v1alpha1
 kind: ConsistentCluster
 metadata:
   name: orders-restored
+  annotations:
+    # Always read the backup. Otherwise, the cluster would resume from the volumes that an earlier test has left.
+    quorate.dev/adopt: none
 spec:
   bootstrap:
     restore:

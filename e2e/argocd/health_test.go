@@ -23,7 +23,7 @@ const (
 var states = map[string][]struct{ phase, ready, reasons, health string }{
 	"ConsistentCluster": {
 		{"", "True", "Reconciled Following ScaledToZero", "Healthy"},
-		{"", "False", "OperationInProgress NoEndpoints NodeCordoned", "Progressing"},
+		{"", "False", "OperationInProgress NoEndpoints NodeCordoned PodRejected PodStuck MemberUnhealthy", "Progressing"},
 		{"", "Unknown", "Unreachable AlarmsUnknown", "Progressing"},
 		{"", "False", "Paused MemberFenced WaitingForApproval", "Suspended"},
 		{"", "False", "Unavailable WritesRefused ReconcileFailed NotFollowing NodeNotReady DNSFailure", "Degraded"},
@@ -152,6 +152,16 @@ func TestEachStateHasItsHealthAndMessage(t *testing.T) {
 					t.Errorf("%s has the message %q", reason, message)
 				}
 			}
+		}
+	})
+}
+
+func TestAPodThatCostsTheQuorumIsDegraded(t *testing.T) {
+	forEachKind(t, func(t *testing.T, k kind) {
+		for _, reason := range []string{"PodStuck", "NodeCordoned"} {
+			status := k.status(generation, "", "False", reason)
+			status["conditions"] = append(status["conditions"].([]object), object{"type": "Available", "status": "False"})
+			k.expect(t, status, "Degraded")
 		}
 	})
 }

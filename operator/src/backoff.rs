@@ -33,6 +33,7 @@ struct StepAttempts {
     done: u32,
     why: String,
     is_not_expandable: bool,
+    has_failed: bool,
     at: Instant,
 }
 
@@ -61,6 +62,7 @@ impl StepBackoff {
             done: 0,
             why: String::new(),
             is_not_expandable: false,
+            has_failed: false,
             at: now,
         });
         match outcome {
@@ -76,7 +78,7 @@ impl StepBackoff {
                 );
             }
         }
-        tried.at = now;
+        (tried.at, tried.has_failed) = (now, outcome.is_err());
         tried.is_not_expandable = matches!(outcome, Err(ActError::NotExpandable(_)));
         attempts.push(tried);
         let surplus = attempts.len().saturating_sub(STEPS_MAX);
@@ -93,6 +95,18 @@ impl StepBackoff {
                 is_not_expandable: tried.is_not_expandable,
             })
             .collect()
+    }
+
+    /// Whether the step's last attempt has failed, as opposed to having been undone.
+    pub fn has_failed(&self, uid: &str, step: &Step) -> bool {
+        self.0.get(uid).into_iter().flatten().any(|tried| tried.step == step.without_versions() && tried.has_failed)
+    }
+
+    /// Ends the step's current delay. If it fails again, the next delay is no shorter.
+    pub fn make_due(&mut self, uid: &str, step: &Step) {
+        for tried in self.0.get_mut(uid).into_iter().flatten().filter(|tried| tried.step == step.without_versions()) {
+            tried.at = tried.at.checked_sub(tried.pause()).unwrap_or(tried.at);
+        }
     }
 
     pub fn forget(&mut self, uid: &str) {

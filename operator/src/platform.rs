@@ -8,6 +8,10 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use quorate_plan::{Intent, MemberId, ObjectStep, Observation, Step};
 use quorate_proto::admin::v1::TlsPlane;
 
@@ -34,6 +38,27 @@ pub struct ObservedCluster {
     pub unlabeled: Vec<RestoredLabels>,
     /// The leader Service exists and is owned by the cluster.
     pub has_leader_service: bool,
+    pub live: LiveObjects,
+    /// The repair of each object in `observation.drift.restorable`.
+    pub repairs: BTreeMap<String, ObjectRepair>,
+}
+
+/// The objects as they were read, until they have been compared with the spec.
+#[derive(Debug, Clone, Default)]
+pub struct LiveObjects {
+    pub sets: Vec<Arc<StatefulSet>>,
+    pub pods: Vec<Arc<Pod>>,
+    pub claims: Vec<Arc<PersistentVolumeClaim>>,
+    pub services: Vec<Arc<Service>>,
+    pub budget: Option<Arc<PodDisruptionBudget>>,
+    pub policy: Option<Arc<NetworkPolicy>>,
+}
+
+/// An object before and after its fields are restored.
+#[derive(Debug, Clone)]
+pub struct ObjectRepair {
+    pub old: serde_json::Value,
+    pub new: serde_json::Value,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,14 +145,13 @@ pub enum ActError {
 pub trait Observer {
     fn observe(&self, intent: &Intent) -> impl Future<Output = ObservedCluster> + Send;
 
-    /// Returns an observation from the platform's cache, if it has one, including the credentials for querying members.
-    /// The observation is cheap but may be stale, so no step may be based on it.
-    fn observe_cached(&self, _intent: &Intent) -> impl Future<Output = Option<ObservedCluster>> + Send {
-        std::future::ready(None)
-    }
-
     /// Adds the credentials for querying members, once the intent is known.
     fn add_credentials(&self, _intent: &Intent, _seen: &mut ObservedCluster) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
+    /// Adds how the objects differ from the spec, once the members have reported and the edit has been judged.
+    fn add_drift(&self, _intent: &Intent, _seen: &mut ObservedCluster) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 }

@@ -1,7 +1,7 @@
 //! One reconciliation pass on any platform: observe, validate, plan, act and report.
 //!
 //! A pass behaves the same regardless of what triggered it. It takes at most one step, and builds the status from the
-//! same observation that the plan was based on. `check_cache` runs a pass that takes no step.
+//! same observation that the plan was based on.
 
 use quorate_api::{ConsistentClusterStatus, names};
 use quorate_plan::events::EventInput;
@@ -76,6 +76,7 @@ async fn in_span<W: Observer + Executor + Sync>(
     // that member.
     members.ask(&mut seen).await;
     let intent = &intent.judged(&seen.observation);
+    platform.add_drift(intent, &mut seen).await;
     let plan = planned(intent, &seen);
     if let Some(operation) = plan.report.operation {
         tracing::Span::current().record("operation", operation.as_str());
@@ -84,37 +85,20 @@ async fn in_span<W: Observer + Executor + Sync>(
         Decision::Act(step) => act(platform, members, intent, step, &seen).await,
         Decision::Steady | Decision::Wait(_) | Decision::Blocked(_) => Acted::Nothing,
     };
-    with_status(intent, PassResult { seen, plan, status: ConsistentClusterStatus::default(), acted }, previous)
+    with_status(intent, (seen, plan, acted), previous)
 }
 
-/// Runs one pass on cached objects. Returns `None` if the cache is not ready. Also returns `None` if a step is due,
-/// because a step must be based on a direct read.
-pub async fn check_cache<W: Observer + Sync>(
-    platform: &W,
-    members: &MemberClients,
-    intent: &Intent,
-    previous: Option<&ConsistentClusterStatus>,
-) -> Option<PassResult> {
-    let identity = intent.identity();
-    let span = tracing::info_span!("check_cache", cluster = %format!("{}/{}", identity.namespace, identity.name));
-    let mut seen = platform.observe_cached(intent).instrument(span).await?;
-    let intent = &intent.with_defaults(&seen.observation);
-    members.ask(&mut seen).await;
-    let plan = planned(intent, &seen);
-    match plan.next {
-        Decision::Act(_) => return None,
-        Decision::Steady | Decision::Wait(_) | Decision::Blocked(_) => {}
-    }
-    let pass = PassResult { seen, plan, status: ConsistentClusterStatus::default(), acted: Acted::Nothing };
-    Some(with_status(intent, pass, previous))
-}
-
-fn planned(intent: &Intent, seen: &ObservedCluster) -> Plan {
+pub(crate) fn planned(intent: &Intent, seen: &ObservedCluster) -> Plan {
     let seed = names::seed(&intent.identity().uid);
     quorate_plan::plan(intent, &seen.observation, clock::now_ms(), seed)
 }
 
-fn with_status(intent: &Intent, mut pass: PassResult, previous: Option<&ConsistentClusterStatus>) -> PassResult {
+pub(crate) fn with_status(
+    intent: &Intent,
+    (seen, plan, acted): (ObservedCluster, Plan, Acted),
+    previous: Option<&ConsistentClusterStatus>,
+) -> PassResult {
+    let mut pass = PassResult { seen, plan, status: ConsistentClusterStatus::default(), acted };
     pass.status = quorate_plan::status(StatusInput {
         intent,
         observed: &pass.seen.observation,

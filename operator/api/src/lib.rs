@@ -48,7 +48,7 @@ pub use spec::{
 pub use status::{
     AwaitedVoterStatus, Condition, ConditionStatus, ConsistentClusterStatus, DataStatus, FailoverStatus, FindingStatus,
     LeaderStatus, MemberStatus, MembershipStatus, OperationStatus, OperatorStatus, ParticipantStatus,
-    PlannedStepStatus, QuorumStatus, RaftStatus, SurvivesStatus, status_differs,
+    PlannedStepStatus, QuorumStatus, RaftStatus, SurvivesStatus, status_differs, without_digits,
 };
 pub use text::{printable, printable_copy};
 pub use transactions::{ClusterTransactions, ParticipantCertificates, ParticipantRef};

@@ -53,6 +53,8 @@ pub const ANNOTATION_RESIZE_REFUSED: &str = "quorate.dev/resize-refused";
 pub const ANNOTATION_START: &str = "quorate.dev/start";
 /// On StatefulSets: the existing member that this StatefulSet's member will replace.
 pub const ANNOTATION_SUCCEEDS: &str = "quorate.dev/succeeds";
+/// On a member's StatefulSet: when the operator last made Kubernetes try again to create a refused pod.
+pub const ANNOTATION_RETRIED: &str = "quorate.dev/retried";
 /// On StatefulSets: marks the member for removal. The value is the reason, encoded as JSON.
 pub const ANNOTATION_RETIRING: &str = "quorate.dev/retiring";
 /// On claims: the UID of the StatefulSet that the claim belongs to.

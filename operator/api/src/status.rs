@@ -470,6 +470,7 @@ fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     status
 }
 
-fn without_digits(text: &str) -> String {
+/// Removes the amounts from a message, which change while its cause stays the same.
+pub fn without_digits(text: &str) -> String {
     text.chars().filter(|c| !c.is_ascii_digit()).collect()
 }

@@ -81,6 +81,11 @@ vocabulary! {
         /// The cluster is a replica, and keeps up with its source. The condition is absent on a primary without
         /// `spec.replica`.
         Following [],
+        /// An object or a running pod differs from the spec, and stays so. The condition is absent otherwise.
+        Drifted [],
+        /// Kubernetes would refuse to evict a ready member, so a drain of its node waits. The condition is absent
+        /// otherwise.
+        DrainBlocked [],
     }
 }
 
@@ -144,7 +149,7 @@ vocabulary! {
         /// No fault is known.
         AllCaughtUp [Degraded],
         /// A voter is down or behind, or there is no leader.
-        MemberUnhealthy [Degraded],
+        MemberUnhealthy [Ready, Degraded],
         /// The members report a fault that no other reason covers. `status.findings` has its cause and remedy.
         FaultDiagnosed [Degraded],
         /// The node of a member does not respond to Kubernetes.
@@ -154,7 +159,19 @@ vocabulary! {
         /// A member cannot resolve the names of its peers.
         DNSFailure [Ready, Degraded],
         /// A pod cannot be created, scheduled or started.
-        PodRejected [Degraded, Stalled],
+        PodRejected [Ready, Degraded, Stalled],
+        /// A pod is still terminating a minute after its grace period, because of a finalizer or its node.
+        PodStuck [Ready],
+        /// The operator has not restored a changed field, because the cluster is paused or the update fails.
+        NotRestored [Drifted],
+        /// The field is immutable, belongs to a running pod, or is set by a LimitRange, a webhook or a policy.
+        NotRestorable [Drifted],
+        /// A pod is not ready, and the PodDisruptionBudget needs all others.
+        PodNotReady [DrainBlocked],
+        /// The PodDisruptionBudget needs every pod, for example because there are fewer than three.
+        NoSparePod [DrainBlocked],
+        /// More than one PodDisruptionBudget selects the members.
+        SeveralBudgets [DrainBlocked],
         /// Writes are acknowledged although a member that the replication policy requires has not stored them.
         ReplicationDegraded [Degraded],
         /// Transactions in doubt hold locks, so requests for their keys fail.
@@ -357,6 +374,10 @@ vocabulary! {
         AuthenticationDisabled [Normal],
         /// The expansion of a volume was requested.
         VolumeGrown [Normal],
+        /// Fields of an object differed from the spec, and were restored.
+        ObjectRestored [Normal],
+        /// An object or a running pod differs from the spec, and stays so.
+        Drifted [Warning],
         /// A volume was deleted.
         VolumeDeleted [Normal],
         /// The cluster continues with the data on its volumes.
@@ -364,6 +385,8 @@ vocabulary! {
         /// The retained volumes may be outdated copies of the original volumes. Members cannot safely resume from such
         /// volumes, so the cluster is rebuilt from their data.
         VolumesFound [Normal],
+        /// `spec.bootstrap.restore` is ignored, because retained volumes were adopted.
+        RestoreSkipped [Warning],
         /// A restore or recovery installed data. The message gives its source, revision and time, as does
         /// `status.lastRestore`.
         Restored [Normal],

@@ -99,12 +99,14 @@ pub mod topology;
 pub mod users;
 pub mod view;
 
+pub use concerns::admission::admission_objection;
 pub use concerns::authentication::supports_authentication;
 pub use concerns::delete::STOP_WAIT_MS;
 pub use concerns::health::LEARNER_DEADLINE_MS;
 pub use concerns::replica::takes_users_from_source;
 pub use model::changes::FieldChange;
 pub use model::defaults::Defaults;
+pub use model::drift::{DriftedObject, ObservedDrift};
 pub use model::finding::DiagnosedLink;
 pub use model::intent::{
     CertificateSource, ClusterIdentity, ClusterKey, DeletionPolicy, HeldEdit, Intent, LastKnown, ListenerIntent,

@@ -39,6 +39,7 @@ pub fn running(image: &str) -> MemberRecord {
         last_exit: None,
         out_of_reach: None,
         is_restart_asked: false,
+        finalizer: None,
         template_hash: String::new(),
         image: image.to_owned(),
         node: None,

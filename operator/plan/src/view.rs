@@ -28,7 +28,7 @@ pub const CONFIRMED_AGE_MS_MAX: u64 = 2_000;
 /// load has a few hundred entries in flight, and sending a thousand entries takes well under a second.
 pub const LAG_ENTRIES_MAX: u64 = 1_000;
 
-/// A pod that is still terminating this long after its grace period is stuck on an unresponsive node.
+/// A pod that is still terminating this long after its grace period is stuck.
 const HANGS_AFTER_MS: u64 = 60_000;
 
 /// The container waiting reasons that occur during a normal start.
@@ -142,6 +142,14 @@ impl<'a> ClusterView<'a> {
     pub fn hangs(record: &MemberRecord, now_ms: u64) -> bool {
         let ends_ms = record.pod.as_ref().and_then(|pod| pod.ends_ms);
         ends_ms.is_some_and(|at| now_ms.saturating_sub(at) > HANGS_AFTER_MS)
+    }
+
+    /// Explains why the pod [`hangs`](ClusterView::hangs).
+    pub fn why_stuck(record: &MemberRecord) -> String {
+        match record.pod.as_ref().and_then(|pod| pod.finalizer.as_ref()) {
+            Some(finalizer) => format!("the finalizer {finalizer} holds the pod; check the controller that has set it"),
+            None => "the pod's node is not responding".to_owned(),
+        }
     }
 
     /// Whether the pod is terminating. The member may still answer for a while.

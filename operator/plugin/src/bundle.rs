@@ -15,17 +15,17 @@ use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{ListParams, LogParams};
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt};
 use quorate_api::names;
+use quorate_operator::kubernetes::render::pod::CONTAINER;
 use quorate_plan::{Intent, plan};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::colors::Colors;
-use crate::connect::{Connection, OwnedObjects};
+use crate::connect::{Connection, OwnedObjects, causes};
 use crate::details::details;
-use crate::logs;
 use crate::observe;
 use crate::planned::{Planned, caveats};
 use crate::related::RelatedResources;
@@ -83,7 +83,7 @@ impl Bundle {
         Ok(self.archive.append_data(&mut header, format!("{}/{name}", self.folder), text.as_bytes())?)
     }
 
-    fn unread(&mut self, what: &str, error: &dyn std::fmt::Display) {
+    fn unread(&mut self, what: &str, error: &str) {
         self.unread.push(format!("{what}: {error}"));
     }
 
@@ -137,7 +137,7 @@ where
     match Api::<K>::namespaced(connection.client.clone(), &connection.namespace).list(own).await {
         Ok(list) => bundle.add(&format!("objects/{plural}.yaml"), &yaml(&list.items)?),
         Err(error) => {
-            bundle.unread(plural, &error);
+            bundle.unread(plural, &causes(&error));
             Ok(())
         }
     }
@@ -149,7 +149,7 @@ async fn events(bundle: &mut Bundle, connection: &Connection, name: &str) -> Res
     let list = match api.list(&ListParams::default()).await {
         Ok(list) => list.items,
         Err(error) => {
-            bundle.unread("events", &error);
+            bundle.unread("events", &causes(&error));
             return Ok(());
         }
     };
@@ -198,7 +198,7 @@ async fn reports(bundle: &mut Bundle, connection: &Connection, found: &OwnedObje
     }
     let silent = observe::silent(&seen);
     for member in &silent {
-        bundle.unread(&format!("the report of {member}"), &"the member did not respond through a port-forward");
+        bundle.unread(&format!("the report of {member}"), "the member did not respond through a port-forward");
     }
     let seed = names::seed(&intent.identity().uid);
     let plan = plan(&intent, &seen.observation, seconds.saturating_mul(1_000), seed);
@@ -207,32 +207,38 @@ async fn reports(bundle: &mut Bundle, connection: &Connection, found: &OwnedObje
 }
 
 async fn member_logs(bundle: &mut Bundle, connection: &Connection, found: &OwnedObjects, tail: u32) -> Result<()> {
-    let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);
-    for member in logs::chosen(found, &[])? {
-        let pod = names::pod(&member);
-        let restarted = found.pods.iter().any(|p| p.metadata.name.as_deref() == Some(&pod) && has_restarted(p));
-        log(bundle, &pods, &pod, &format!("logs/{member}.log"), tail, false).await?;
-        if restarted {
-            log(bundle, &pods, &pod, &format!("logs/{member}.previous.log"), tail, true).await?;
+    for pod in &found.pods {
+        let name = pod.name_any();
+        let file = format!("logs/{}", name.strip_suffix("-0").unwrap_or(&name));
+        if pod.labels().contains_key(names::LABEL_MEMBER) {
+            container_logs(bundle, &connection.client, pod, CONTAINER, &file, tail).await?;
         }
     }
     Ok(())
 }
 
-fn has_restarted(pod: &Pod) -> bool {
-    let statuses = pod.status.as_ref().and_then(|s| s.container_statuses.as_ref());
-    statuses.into_iter().flatten().any(|c| c.restart_count > 0)
-}
-
-async fn log(bundle: &mut Bundle, pods: &Api<Pod>, pod: &str, file: &str, tail: u32, previous: bool) -> Result<()> {
-    let params = LogParams { previous, tail_lines: Some(i64::from(tail)), timestamps: true, ..LogParams::default() };
-    match pods.logs(pod, &params).await {
-        Ok(text) => bundle.add(file, &text),
-        Err(error) => {
-            bundle.unread(file, &error);
-            Ok(())
+/// Adds the log of a container, and its previous log if it has restarted. The pod may have injected containers too.
+async fn container_logs(
+    bundle: &mut Bundle,
+    client: &Client,
+    pod: &Pod,
+    container: &str,
+    stem: &str,
+    tail: u32,
+) -> Result<()> {
+    let api = Api::<Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
+    let mut statuses = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    let has_restarted = statuses.any(|status| status.name == container && status.restart_count > 0);
+    for previous in std::iter::once(false).chain(has_restarted.then_some(true)) {
+        let (container, tail_lines) = (Some(container.to_owned()), Some(i64::from(tail)));
+        let params = LogParams { container, previous, tail_lines, timestamps: true, ..LogParams::default() };
+        let file = format!("{stem}{}.log", if previous { ".previous" } else { "" });
+        match api.logs(&pod.name_any(), &params).await {
+            Ok(text) => bundle.add(&file, &text)?,
+            Err(error) => bundle.unread(&file, &causes(&error)),
         }
     }
+    Ok(())
 }
 
 /// Adds the operator's Deployments and logs, if the user may read other namespaces.
@@ -240,25 +246,18 @@ async fn operator(bundle: &mut Bundle, client: &Client, tail: u32) -> Result<()>
     let ours = ListParams::default().labels(OPERATOR);
     match Api::<Deployment>::all(client.clone()).list(&ours).await {
         Ok(list) => bundle.add("operator/deployments.yaml", &yaml(&list.items)?)?,
-        Err(error) => bundle.unread("the operator's Deployment", &error),
+        Err(error) => bundle.unread("the operator's Deployment", &causes(&error)),
     }
     let pods = match Api::<Pod>::all(client.clone()).list(&ours).await {
         Ok(list) => list.items,
         Err(error) => {
-            bundle.unread("the operator's pods", &error);
+            bundle.unread("the operator's pods", &causes(&error));
             return Ok(());
         }
     };
     bundle.add("operator/pods.yaml", &yaml(&pods)?)?;
     for pod in &pods {
-        let (name, namespace) = (pod.metadata.name.as_deref(), pod.metadata.namespace.as_deref());
-        if let (Some(name), Some(namespace)) = (name, namespace) {
-            let api = Api::<Pod>::namespaced(client.clone(), namespace);
-            log(bundle, &api, name, &format!("operator/{name}.log"), tail, false).await?;
-            if has_restarted(pod) {
-                log(bundle, &api, name, &format!("operator/{name}.previous.log"), tail, true).await?;
-            }
-        }
+        container_logs(bundle, client, pod, "operator", &format!("operator/{}", pod.name_any()), tail).await?;
     }
     Ok(())
 }

@@ -2,9 +2,10 @@
 
 use anyhow::{Result, bail};
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::ListParams;
 use kube::{Api, Client};
+use quorate_api::backup::ConsistentScheduledBackup;
 use quorate_api::{ConsistentCluster, names};
 use quorate_operator::kubernetes::client::config;
 
@@ -49,8 +50,28 @@ impl Connection {
     pub async fn cluster(&self, name: &str) -> Result<ConsistentCluster> {
         match self.clusters().get_opt(name).await.map_err(|e| explain(&e, "read ConsistentClusters"))? {
             Some(cluster) => Ok(cluster),
-            None => bail!(missing(name, &self.namespace, &self.list().await?)),
+            None => match self.remains_of(name).await {
+                Some(advice) => bail!("no ConsistentCluster {name:?} in namespace {:?}, but {advice}", self.namespace),
+                None => bail!(missing(name, &self.namespace, &self.list().await?)),
+            },
         }
+    }
+
+    /// Describes how to get a deleted cluster back, if it has left volumes or a schedule.
+    async fn remains_of(&self, name: &str) -> Option<String> {
+        let own = format!("{}={name},{}={}", names::LABEL_CLUSTER, names::LABEL_MANAGED_BY, names::MANAGED_BY);
+        let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &self.namespace);
+        let claims = claims.list(&ListParams::default().labels(&own)).await.ok()?;
+        if claims.iter().any(|claim| claim.metadata.deletion_timestamp.is_none()) {
+            return Some("its volumes remain; apply its manifest again, and the new cluster adopts them".to_owned());
+        }
+        let schedules = Api::<ConsistentScheduledBackup>::namespaced(self.client.clone(), &self.namespace);
+        let mut schedules = schedules.list(&ListParams::default()).await.ok()?.into_iter();
+        let schedule = schedules.find(|schedule| schedule.spec.settings.cluster_names().any(|other| other == name))?;
+        Some(format!(
+            "a schedule backs it up to {}; to restore it, apply its manifest with spec.bootstrap.restore",
+            schedule.spec.settings.repository.location()
+        ))
     }
 
     /// # Errors
@@ -114,15 +135,18 @@ pub fn explain(error: &kube::Error, what: &str) -> anyhow::Error {
 
 /// Formats an error and its chain of causes without repetition. The root cause, such as a refused connection, comes
 /// last.
-fn causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
-        let said = cause.to_string();
+pub fn causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut text = String::new();
+    for cause in std::iter::successors(Some(error), |cause| cause.source()) {
+        // kube prints a refusal of the API server with all fields of its data structure.
+        let refusal = if let Some(kube::Error::Api(status)) = cause.downcast_ref() { Some(status) } else { None };
+        let said = refusal.map_or_else(|| cause.to_string(), |status| status.message.clone());
         if !text.contains(&said) {
-            text = format!("{text}: {said}");
+            text = if text.is_empty() { said } else { format!("{text}: {said}") };
         }
-        next = cause.source();
+        if refusal.is_some() {
+            break;
+        }
     }
     text
 }

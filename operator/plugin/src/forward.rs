@@ -9,6 +9,8 @@ use kube::Api;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpListener;
 
+use crate::connect::causes;
+
 /// The first error from opening a port-forward.
 #[derive(Debug, Clone, Default)]
 pub struct ForwardFailure(Arc<Mutex<Option<String>>>);
@@ -42,7 +44,7 @@ pub async fn forward(pods: Api<Pod>, pod: String, port: u16, failed: ForwardFail
                         }
                     }
                     Err(error) => failed.note(format!(
-                        "cannot open a port-forward to {pod} ({error}); you need the permissions get and create on pods/portforward"
+                        "cannot open a port-forward to {pod} ({}); you need the permissions get and create on pods/portforward", causes(&error)
                     )),
                 }
             });

@@ -11,12 +11,13 @@ use k8s_openapi::jiff::Timestamp;
 use kube::Api;
 use kube::api::LogParams;
 use quorate_api::names;
+use quorate_operator::kubernetes::render::pod::CONTAINER;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::colors::{Colors, Tone};
-use crate::connect::{Connection, OwnedObjects};
+use crate::connect::{Connection, OwnedObjects, causes};
 use crate::merge::{self, LogLine};
 
 /// With `--follow`, each line is buffered this long so that earlier lines from other members can precede it.
@@ -39,6 +40,7 @@ pub struct LogSelection {
 impl LogSelection {
     fn params(&self) -> LogParams {
         LogParams {
+            container: Some(CONTAINER.to_owned()),
             follow: self.follow,
             since_seconds: self.since.and_then(|d| i64::try_from(d.as_secs()).ok()),
             tail_lines: self.tail.map(i64::from),
@@ -57,6 +59,7 @@ pub fn chosen(found: &OwnedObjects, wanted: &[String]) -> Result<Vec<String>> {
     let label = |pod: &Pod| pod.metadata.labels.as_ref().and_then(|l| l.get(names::LABEL_MEMBER)).cloned();
     let mut known: Vec<String> = found.pods.iter().filter_map(label).collect();
     known.sort();
+    known.dedup();
     if let Some(unknown) = wanted.iter().find(|name| !known.contains(name)) {
         bail!("{unknown} has no pod; members with pods are {}", known.join(", "));
     }
@@ -86,7 +89,8 @@ pub async fn print(connection: &Connection, cluster: &str, wanted: &LogSelection
         let params = wanted.params();
         readers.spawn(async move {
             let read = reader.all(params).await;
-            read.inspect_err(|error| quorate_process::note(&format!("{}: {error:#}", reader.member))).is_ok()
+            read.inspect_err(|error| quorate_process::note(&format!("{}: {}", reader.member, causes(error.as_ref()))))
+                .is_ok()
         });
     }
     drop(sender);

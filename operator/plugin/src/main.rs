@@ -12,7 +12,7 @@ use quorate_api::{ConsistentCluster, manifest, names, printable};
 use quorate_kubectl::args::{Cli, Command, Output};
 use quorate_kubectl::availability::availability;
 use quorate_kubectl::colors::Colors;
-use quorate_kubectl::connect::{Connection, explain};
+use quorate_kubectl::connect::{Connection, causes, explain};
 use quorate_kubectl::details::details;
 use quorate_kubectl::logs::{self, LogSelection};
 use quorate_kubectl::planned::{Planned, as_applied, caveats, changes, last_applied};
@@ -36,7 +36,7 @@ fn main() -> ExitCode {
         Ok(status) => status,
         Err(error) => {
             // Indent continuation lines, so that quoted text cannot pass for another message.
-            let lines: Vec<String> = format!("{error:#}").lines().map(printable).collect();
+            let lines: Vec<String> = causes(error.as_ref()).lines().map(printable).collect();
             note(&format!("kubectl quorate: {}", lines.join("\n  ")));
             ExitCode::FAILURE
         }

@@ -26,6 +26,8 @@ const LABEL: usize = 10;
 const UNKNOWN: &str = "-";
 /// The maximum number of unresponsive members for which a reason is shown.
 const EXPLAINED_MAX: usize = 3;
+/// The reasons of `Ready` that say why members are down, whereas `Available` only says that they are.
+const POD_CAUSES: [&str; 5] = ["PodRejected", "PodStuck", "NodeNotReady", "NodeCordoned", "DNSFailure"];
 
 /// Renders the status screen of one cluster.
 pub fn screen(
@@ -102,7 +104,9 @@ fn optional_lines(status: &ConsistentClusterStatus, details: &DetailsByMember, c
         ("SOURCE", failing_condition(status, "Following", colors)),
         ("REPLICAS", failing_condition(status, "ReplicationSatisfied", colors)),
         ("DATA", failing_condition(status, "DataConsistent", colors)),
-        ("TX", in_doubt(status, colors)),
+        ("DRIFT", active_fault(status, "Drifted", Tone::Warning, colors)),
+        ("DRAINS", active_fault(status, "DrainBlocked", Tone::Warning, colors)),
+        ("TX", active_fault(status, "TransactionsInDoubt", Tone::Bad, colors)),
         ("TX", failing_condition(status, "ParticipantsReady", colors)),
         ("TLS", tls(status, colors)),
         ("SPACE", space(details, colors)),
@@ -203,6 +207,9 @@ fn state(status: &ConsistentClusterStatus, colors: Colors) -> String {
     let reason = ready.map_or("", |c| c.reason.as_str());
     match (is(status, "Available"), write_refusal(status), degraded(status)) {
         _ if is_scaled_to_zero(status) => labelled(Tone::Good, "Ready", message(ready)),
+        (ConditionStatus::False | ConditionStatus::Unknown, _, _) if POD_CAUSES.contains(&reason) => {
+            labelled(Tone::Bad, "Not serving", message(ready))
+        }
         (ConditionStatus::False, _, _) => labelled(Tone::Bad, "Not serving", message(available)),
         (_, Some(refusal), _) => labelled(Tone::Bad, "Not writable", &refusal.message),
         (ConditionStatus::Unknown, _, _) => labelled(Tone::Bad, "Unknown", message(available)),
@@ -288,8 +295,14 @@ fn blocker(status: &ConsistentClusterStatus, colors: Colors) -> String {
     let stalled = status.condition("Stalled");
     let held = stalled.filter(|c| c.status == ConditionStatus::True || c.reason != "NotStalled");
     let held = held.filter(|_| !is_scaled_to_zero(status));
-    let failed = status.condition("Ready").filter(|c| c.reason == "ReconcileFailed");
-    held.or(failed).map_or("none".to_owned(), |c| format!("{}: {}", colors.tone(Tone::Bad, &c.reason), c.message))
+    let unready = status.condition("Ready").filter(|c| c.status != ConditionStatus::True);
+    match held.or(unready) {
+        Some(c) if c.reason != "OperationInProgress" => format!("{}: {}", colors.tone(Tone::Bad, &c.reason), c.message),
+        Some(c) if let Some(waits) = status.plan.first().and_then(|step| step.waits.as_ref()) => {
+            format!("{}: {}", colors.tone(Tone::Warning, waits), c.message)
+        }
+        _ => "none".to_owned(),
+    }
 }
 
 /// Describes the cluster's role, or returns `None` for a cluster without `spec.replica`.
@@ -312,9 +325,10 @@ fn failing_condition(status: &ConsistentClusterStatus, kind: &str, colors: Color
     Some(format!("{}: {}", colors.tone(Tone::Bad, &condition.reason), condition.message))
 }
 
-fn in_doubt(status: &ConsistentClusterStatus, colors: Colors) -> Option<String> {
-    let condition = status.condition("TransactionsInDoubt").filter(|c| c.status == ConditionStatus::True)?;
-    Some(colors.tone(Tone::Bad, &condition.message))
+/// Returns the message of the condition `kind` if that condition is True.
+fn active_fault(status: &ConsistentClusterStatus, kind: &str, tone: Tone, colors: Colors) -> Option<String> {
+    let condition = status.condition(kind).filter(|c| c.status == ConditionStatus::True)?;
+    Some(colors.tone(tone, &condition.message))
 }
 
 /// Describes the state of TLS, or returns `None` for a cluster without TLS.

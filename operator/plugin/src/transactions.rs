@@ -19,7 +19,7 @@ use quorate_units::counted;
 use serde_json::{Value, json};
 
 use crate::args::{ConnectArgs, TransactionsCommand};
-use crate::connect::Connection;
+use crate::connect::{Connection, causes};
 use crate::ctl;
 use crate::etcdctl::running_members;
 use crate::forward::{ForwardFailure, forward};
@@ -77,7 +77,7 @@ async fn list(connection: &Connection, cluster: Option<&str>, over: bool, as_jso
         match transactions(connection, &name, over).await {
             Ok(answer) => listed.push((name, answer)),
             Err(error) if cluster.is_some() => return Err(error),
-            Err(error) => note(&format!("{name} is left out: {error:#}")),
+            Err(error) => note(&format!("{name} is left out: {}", causes(error.as_ref()))),
         }
     }
     Ok(print(&if as_json { format!("{}\n", as_value(&listed)) } else { rows(&listed) })?)

@@ -75,10 +75,12 @@ impl ClusterObjects<'_> {
         self.cluster.status.clone().unwrap_or_default()
     }
 
+    fn pod(&self, member: &str) -> Option<&Pod> {
+        self.pods.iter().find(|pod| pod.metadata.name == Some(names::pod(member)))
+    }
+
     fn pod_uid(&self, member: &str) -> Option<&str> {
-        let name = names::pod(member);
-        let pod = self.pods.iter().find(|p| p.metadata.name.as_deref() == Some(&name))?;
-        pod.metadata.uid.as_deref()
+        self.pod(member)?.metadata.uid.as_deref()
     }
 
     fn record(&self, member: &str) -> Option<&StatefulSet> {
@@ -290,13 +292,26 @@ pub fn progress(seen: ClusterObjects<'_>, goal: &Goal) -> RequestProgress {
         }
         Goal::Replaced { member, id } => {
             let inside = status.members.iter().any(|m| m.id.as_ref() == Some(id));
-            if inside || seen.record(member).is_some() {
-                waiting()
-            } else {
-                RequestProgress::Done(format!("{member} is replaced"))
+            let pod = seen.pod(member).filter(|pod| pod.metadata.deletion_timestamp.is_some());
+            let is_removed = seen.is_stopped(member)
+                && is_met(&status, "MembershipStable")
+                && status.members.iter().all(|m| m.name != *member || m.source == "None");
+            match pod.filter(|_| is_removed) {
+                Some(pod) if let Some(finalizer) = pod.metadata.finalizers.iter().flatten().next() => {
+                    RequestProgress::Done(format!("{member} is replaced, but the finalizer {finalizer} holds its pod"))
+                }
+                Some(_) if is_met(&status, "Ready") => {
+                    RequestProgress::Done(format!("{member} is replaced, but its pod is still terminating"))
+                }
+                _ if inside || seen.record(member).is_some() => waiting(),
+                _ => RequestProgress::Done(format!("{member} is replaced")),
             }
         }
     }
+}
+
+fn is_met(status: &ConsistentClusterStatus, kind: &str) -> bool {
+    status.condition(kind).is_some_and(|condition| condition.status == ConditionStatus::True)
 }
 
 /// Describes what the operator is doing or what blocks it, based on the status conditions.

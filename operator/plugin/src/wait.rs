@@ -8,7 +8,7 @@ use quorate_api::printable;
 use serde_json::{Map, Value, json};
 
 use crate::args::WaitArgs;
-use crate::connect::{Connection, explain};
+use crate::connect::{Connection, causes, explain};
 use crate::user_request::{self, ClusterObjects, Goal, RequestProgress, UserRequest};
 
 pub const MANAGER: &str = "kubectl-quorate";
@@ -63,7 +63,7 @@ async fn until_done(connection: &Connection, name: &str, goal: &Goal, timeout: D
                 RequestProgress::Missed(format!("{name} was deleted meanwhile"))
             }
             // A failed read does not affect the request, so keep waiting.
-            Err(error) => RequestProgress::Waiting(format!("{error:#}")),
+            Err(error) => RequestProgress::Waiting(causes(error.as_ref())),
         };
         match progress {
             RequestProgress::Done(text) => {

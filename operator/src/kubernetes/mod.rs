@@ -5,6 +5,7 @@
 //! | [`client`] | the connection to the API server |
 //! | [`render`] | builds objects from an intent |
 //! | [`observe`] | reads objects, live or from watches |
+//! | `drift` | compares objects with the spec |
 //! | `act` | executes one step, with its preconditions |
 //! | `status` | writes the status, Events and Service endpoints |
 //! | `controller` | schedules passes and elects the active operator |
@@ -19,22 +20,23 @@ mod backups;
 pub mod certificates;
 pub mod client;
 mod controller;
+mod drift;
 pub mod observe;
 mod queue;
 pub mod render;
 mod status;
 mod users;
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
-use quorate_api::{ConsistentCluster, names};
+use quorate_api::{ConsistentCluster, names, without_digits};
 use quorate_plan::recovery::is_identity_settled;
-use quorate_plan::{ClusterIdentity, DeferredStep, Intent, ObjectStep, RefusedSpec, Step, ValidatedCluster};
+use quorate_plan::{ClusterIdentity, Intent, ObjectStep, Observation, RefusedSpec, Step, ValidatedCluster};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::RunArgs;
@@ -75,58 +77,88 @@ pub(crate) struct KubernetesPlatform {
 impl Observer for KubernetesPlatform {
     async fn observe(&self, intent: &Intent) -> ObservedCluster {
         let mut seen = observe::observe(&self.client, &self.nodes, intent, Some(&self.home)).await;
-        seen.observation.deferred = self.deferred(&intent.identity().uid);
         seen.observation.objects.operator_image.clone_from(&self.image);
         seen
     }
 
-    async fn observe_cached(&self, intent: &Intent) -> Option<ObservedCluster> {
-        let mut seen =
-            observe::observe_cached(&self.cache, &self.client, &self.nodes, intent, Some(&self.home)).await?;
-        seen.observation.objects.operator_image.clone_from(&self.image);
-        // Use the last known certificates. Secrets are not watched, so only the next live read detects changes to them.
-        self.show_certificates(intent, &mut seen);
-        seen.observation.neighbours = self.neighbours.neighbours(&self.cache, intent.identity());
-        seen.observation.deferred = self.deferred(&intent.identity().uid);
-        if let Intent::Run(cluster) = intent {
-            seen.observation.followers.local_source =
-                self.neighbours.local_source(&self.cache, cluster).map(|(_, source)| source);
-        }
-        Some(seen)
-    }
-
     async fn add_credentials(&self, intent: &Intent, seen: &mut ObservedCluster) {
-        // Certificates are renewed even if everything else is blocked.
-        match intent {
-            Intent::Run(cluster) if !is_identity_settled(cluster, &seen.observation) => {}
-            Intent::Run(cluster) => {
-                self.certificates.reconcile(&self.client, cluster, &seen.observation, cluster.paused).await;
-                self.neighbours.note(cluster, self.certificates.cas(&cluster.identity.uid));
-            }
-            Intent::Refused(RefusedSpec { certified: Some(cluster), .. }) => {
-                let cluster = cluster.as_ref().clone().with_defaults(&seen.observation);
-                if is_identity_settled(&cluster, &seen.observation) {
-                    self.certificates.reconcile(&self.client, &cluster, &seen.observation, true).await;
-                }
-            }
-            Intent::Refused(_) | Intent::Delete(_) => {}
-        }
+        self.reconcile_certificates(intent, &seen.observation, false).await;
         if let Intent::Run(cluster) = intent {
             act::dry_run::check_recovery(&self.client, cluster, &mut seen.observation).await;
-            self.connect_follower(cluster, seen).await;
+            self.admit_follower(cluster, seen).await;
         }
-        self.certificates.load_credentials(&self.client, intent.identity(), &seen.observation).await;
-        self.show_certificates(intent, seen);
-        seen.observation.neighbours = self.neighbours.neighbours(&self.cache, intent.identity());
+        self.add_known_facts(intent, seen);
+    }
+
+    async fn add_drift(&self, intent: &Intent, seen: &mut ObservedCluster) {
+        if let Intent::Run(cluster) = intent
+            && seen.observation.unread.is_empty()
+        {
+            drift::compare(&self.client, cluster, seen).await;
+        }
     }
 }
 
 impl KubernetesPlatform {
-    /// Finds the replica's source cluster if it is in the same namespace, and maintains the NetworkPolicies that admit
-    /// the follower pod to both clusters.
-    async fn connect_follower(&self, cluster: &ValidatedCluster, seen: &mut ObservedCluster) {
-        let (source, endpoints) = self.neighbours.local_source(&self.cache, cluster).unzip();
-        seen.observation.followers.local_source = endpoints;
+    async fn reconcile_certificates(&self, intent: &Intent, observed: &Observation, is_recheck: bool) {
+        // Certificates are renewed even if everything else is blocked.
+        match intent {
+            Intent::Run(cluster) if !is_identity_settled(cluster, observed) => {}
+            Intent::Run(cluster) => {
+                self.certificates.reconcile(&self.client, cluster, observed, cluster.paused, is_recheck).await;
+                self.neighbours.note(cluster, self.certificates.cas(&cluster.identity.uid));
+            }
+            Intent::Refused(RefusedSpec { certified: Some(cluster), .. }) => {
+                let cluster = cluster.as_ref().clone().with_defaults(observed);
+                if is_identity_settled(&cluster, observed) {
+                    self.certificates.reconcile(&self.client, &cluster, observed, true, is_recheck).await;
+                }
+            }
+            Intent::Refused(_) | Intent::Delete(_) => {}
+        }
+        self.certificates.load_credentials(&self.client, intent.identity(), observed).await;
+    }
+
+    /// Reads the Secrets again, and asks whether refused pods would now be admitted. Returns whether anything changed.
+    async fn recheck(&self, intent: &Intent, observed: &Observation, retried: &mut BTreeMap<String, String>) -> bool {
+        self.reconcile_certificates(intent, observed, true).await;
+        let mut checked = observed.clone();
+        if let Intent::Run(cluster) = intent
+            && !cluster.paused
+        {
+            act::dry_run::check_recovery(&self.client, cluster, &mut checked).await;
+            if let Err(error) =
+                act::admission::retry_refused_pods(&self.client, &cluster.identity, observed, retried).await
+            {
+                tracing::debug!("cannot retry a refused pod: {error}");
+            }
+        }
+        let verdict = |of: &Observation| of.inventory.as_ref().map(|all| std::mem::discriminant(&all.seed_admission));
+        self.certificates.has_rotated(&intent.identity().uid) || verdict(&checked) != verdict(observed)
+    }
+
+    /// Tries a postponed step as a dry run, and makes it due unless that fails. Members have no dry runs.
+    async fn is_still_refused(&self, intent: &Intent, step: &Step, seen: &ObservedCluster, failure: &str) -> bool {
+        let uid = &intent.identity().uid;
+        let has_failed = self.backoff().has_failed(uid, step);
+        let outcome = match step {
+            _ if !has_failed => return true,
+            Step::Object(step) => self.take(intent, step, seen, Some(failure)).await,
+            Step::Member(_) => Ok(()),
+        };
+        let is_refused =
+            matches!(&outcome, Err(error) if without_digits(&error.to_string()) == without_digits(failure));
+        if is_refused {
+            self.note(intent, step, &outcome);
+        } else {
+            self.backoff().make_due(uid, step);
+        }
+        is_refused
+    }
+
+    /// Maintains the NetworkPolicies that admit the follower pod to its cluster, and to a source in the same namespace.
+    async fn admit_follower(&self, cluster: &ValidatedCluster, seen: &ObservedCluster) {
+        let source = self.neighbours.local_source(&self.cache, cluster).map(|(identity, _)| identity);
         if cluster.paused || seen.observation.followers.pods.is_empty() {
             return;
         }
@@ -142,13 +174,20 @@ impl KubernetesPlatform {
         }
     }
 
-    fn deferred(&self, uid: &str) -> Vec<DeferredStep> {
-        self.backoff.lock().expect("the lock is not poisoned").deferred(uid, Instant::now())
+    fn backoff(&self) -> MutexGuard<'_, StepBackoff> {
+        self.backoff.lock().expect("the lock is not poisoned")
     }
 
-    /// Adds the last known state of the certificates, and the credentials, to the observation.
-    fn show_certificates(&self, intent: &Intent, seen: &mut ObservedCluster) {
+    /// Adds what the operator knows without a request: postponed steps, other clusters, certificates and credentials.
+    fn add_known_facts(&self, intent: &Intent, seen: &mut ObservedCluster) {
         let identity = intent.identity();
+        seen.observation.deferred = self.backoff().deferred(&identity.uid, Instant::now());
+        seen.observation.objects.other_budgets = self.cache.other_budgets(identity);
+        seen.observation.neighbours = self.neighbours.neighbours(&self.cache, identity);
+        if let Intent::Run(cluster) = intent {
+            seen.observation.followers.local_source =
+                self.neighbours.local_source(&self.cache, cluster).map(|(_, source)| source);
+        }
         seen.observation.tls = self.certificates.status(&identity.uid);
         if let Some(access) = self.certificates.credentials(&identity.uid) {
             seen.set_admin_credentials(identity, &access);
@@ -169,12 +208,11 @@ impl ObservedCluster {
 
 impl Executor for KubernetesPlatform {
     async fn act(&self, intent: &Intent, step: &ObjectStep, seen: &ObservedCluster) -> Result<(), ActError> {
-        self.take(intent, step, seen).await
+        self.take(intent, step, seen, None).await
     }
 
     fn note(&self, intent: &Intent, step: &Step, outcome: &Result<(), ActError>) {
-        let mut backoff = self.backoff.lock().expect("the lock is not poisoned");
-        backoff.note(&intent.identity().uid, step, outcome, Instant::now());
+        self.backoff().note(&intent.identity().uid, step, outcome, Instant::now());
     }
 
     fn urls(&self, intent: &Intent, record: &str) -> Result<MemberUrls, ActError> {

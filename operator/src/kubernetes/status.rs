@@ -58,13 +58,18 @@ impl Publisher {
         Publisher { reporter, client, home: home.to_owned(), states: Mutex::default() }
     }
 
-    pub async fn publish_pass(
+    /// Publishes only the Events and the status. Returns the version of the resource that has this status.
+    pub async fn publish_status(
         &self,
         cluster: &ConsistentCluster,
         intent: &Intent,
         pass: &PassResult,
-    ) -> Result<(), kube::Error> {
-        let identity = intent.identity();
+    ) -> Result<Option<String>, kube::Error> {
+        self.publish_events(cluster, intent.identity(), pass).await;
+        self.write_status(cluster, intent.identity(), pass).await
+    }
+
+    async fn publish_events(&self, cluster: &ConsistentCluster, identity: &ClusterIdentity, pass: &PassResult) {
         for note in
             self.with_state(&identity.uid, |state| state.tracker.events_of(cluster.status.as_ref(), &pass.for_events()))
         {
@@ -73,6 +78,17 @@ impl Publisher {
                 Err(error) => tracing::warn!(reason = note.reason.as_str(), "an Event was not published: {error}"),
             }
         }
+    }
+
+    /// Like [`Publisher::publish_status`], but also makes the updates that need a live read.
+    pub async fn publish_pass(
+        &self,
+        cluster: &ConsistentCluster,
+        intent: &Intent,
+        pass: &PassResult,
+    ) -> Result<Option<String>, kube::Error> {
+        let identity = intent.identity();
+        self.publish_events(cluster, identity, pass).await;
         let orphans = matches!(intent, Intent::Delete(policy) if policy.orphans(&pass.seen.observation));
         if !orphans && let Err(error) = self.point_to_leader(identity, pass).await {
             tracing::warn!(cluster = identity.name, "the leader Service was not updated: {error}");
@@ -99,8 +115,8 @@ impl Publisher {
             self.count_as_rolled_out(identity, renamed).await;
         }
         self.mark_original_claims(identity, pass).await;
-        self.write_status(cluster, identity, pass).await?;
-        self.write_recoveries(identity, pass).await
+        let version = self.write_status(cluster, identity, pass).await?;
+        self.write_recoveries(identity, pass).await.map(|()| version)
     }
 
     /// Annotates each PersistentVolumeClaim with its own UID. A copy of the claim has a different UID, so a later
@@ -259,13 +275,13 @@ impl Publisher {
         cluster: &ConsistentCluster,
         identity: &ClusterIdentity,
         pass: &PassResult,
-    ) -> Result<(), kube::Error> {
+    ) -> Result<Option<String>, kube::Error> {
         let differs = cluster.status.as_ref().is_none_or(|old| status_differs(old, &pass.status));
         let wrote = self.with_state(&identity.uid, |state| state.wrote);
         let is_due = wrote.is_none_or(|at| at.elapsed() >= VOLATILE_EVERY);
         if !differs && !is_due {
             self.with_state(&identity.uid, |state| state.tracker.is_in_status());
-            return Ok(());
+            return Ok(cluster.resource_version());
         }
         let renew_time = units::rfc3339(clock::now_ms());
         let operator = Some(OperatorStatus { namespace: self.home.clone(), renew_time });
@@ -284,17 +300,16 @@ impl Publisher {
                 break result;
             }
         };
-        match result {
-            Ok(_) => {}
+        let written = match result {
             // The cluster has been deleted.
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => return Ok(()),
-            Err(error) => return Err(error),
-        }
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => return Ok(None),
+            result => result?,
+        };
         self.with_state(&identity.uid, |state| {
             state.wrote = Some(Instant::now());
             state.tracker.is_in_status();
         });
-        Ok(())
+        Ok(written.resource_version())
     }
 
     /// Drops the state of a deleted cluster.
@@ -356,18 +371,14 @@ fn slices(
     objects::leader_slices(identity, None)
 }
 
-/// Returns whether a pass on the watch cache has nothing to publish. That is the case if the status and the leader
-/// Service are up to date, and no Service selects a terminating pod.
-pub(super) fn is_up_to_date(cache: &Cache, cluster: &ConsistentCluster, intent: &Intent, pass: &PassResult) -> bool {
+/// Returns whether the leader Service and the status of recoveries are up to date.
+pub(super) fn is_published(cache: &Cache, intent: &Intent, pass: &PassResult) -> bool {
     let identity = intent.identity();
     let now = cache.leader_slices(identity);
     let leader = leads_to(&pass.status, &now).and_then(|record| cache.endpoint(identity, &record));
     let wanted = slices(identity, &pass.status, leader.as_ref(), &now);
     let leads_there = wanted.iter().all(|slice| objects::is_up_to_date(&now, slice));
-    let is_hidden = pass.seen.ending.is_empty() || is_left_alone(cluster, intent);
-    let is_published_already =
-        leads_there && is_hidden && pass.seen.prunable.is_empty() && pass.plan.report.recoveries.is_empty();
-    is_published_already && cluster.status.as_ref().is_some_and(|stored| !status_differs(stored, &pass.status))
+    (leads_there || !pass.seen.has_leader_service) && pass.plan.report.recoveries.is_empty()
 }
 
 #[cfg(test)]

@@ -164,6 +164,7 @@ fn shared_objects(cluster: Option<&ClusterFile>) -> SharedObjects {
         endpoints: std::collections::BTreeMap::new(),
         bootstrapped: cluster.bootstrapped.map(ClusterId),
         budget_min_available: cluster.budget_min_available,
+        other_budgets: std::collections::BTreeMap::new(),
         finalizer: if cluster.has_finalizer { Presence::Present } else { Presence::Absent },
         namespace_ends: false,
     }
@@ -224,6 +225,7 @@ fn pod(record: &str, supervisor: &Supervisor) -> Option<Pod> {
         last_exit: None,
         out_of_reach: None,
         is_restart_asked: false,
+        finalizer: None,
         waiting_reason,
         template_hash: process.template_hash.clone(),
         image: process.image.clone(),
@@ -272,7 +274,7 @@ impl PlatformState {
             ObjectStep::CreateFollower(_) | ObjectStep::DeleteFollower { .. } => Err(ActError::Failed(
                 "local mode does not run a follower for a replica cluster; use `quoratectl replica follow`".to_owned(),
             )),
-            ObjectStep::SetEndpoints { .. } | ObjectStep::ResizeMember { .. } => {
+            ObjectStep::SetEndpoints { .. } | ObjectStep::RestoreObject(_) | ObjectStep::ResizeMember { .. } => {
                 Err(ActError::Failed("local mode has no Services or pods".to_owned()))
             }
             ObjectStep::AddFinalizer => self.edit_cluster(|c| c.has_finalizer = true),

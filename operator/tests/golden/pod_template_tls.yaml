@@ -1,5 +1,6 @@
 metadata:
   annotations:
+    kubectl.kubernetes.io/default-container: member
     quorate.dev/base-hash: 1326e947727b216c
     quorate.dev/template-hash: abc
     quorate.dev/tls: Required/Required
@@ -92,7 +93,7 @@ spec:
     readinessProbe:
       failureThreshold: 2
       httpGet:
-        path: /readyz
+        path: /readyz?exclude=not_slow
         port: 2382
         scheme: HTTP
       periodSeconds: 3

@@ -36,6 +36,7 @@ spec:
   template:
     metadata:
       annotations:
+        kubectl.kubernetes.io/default-container: member
         quorate.dev/base-hash: 08710aa84ca47aea
         quorate.dev/template-hash: abc
       labels:
@@ -109,7 +110,7 @@ spec:
         readinessProbe:
           failureThreshold: 2
           httpGet:
-            path: /readyz
+            path: /readyz?exclude=not_slow
             port: 2379
             scheme: HTTP
           periodSeconds: 3

@@ -8,7 +8,7 @@ import { badge, card, empty, muted, notice, polled } from "../ui/widgets.js";
 /** @typedef {import("../data/documents.js").Condition} Condition */
 
 /** The conditions that are False in a healthy cluster. */
-const NEGATIVE = ["Degraded", "Stalled", "TransactionsInDoubt", "Progressing"];
+const NEGATIVE = ["Degraded", "Stalled", "Drifted", "DrainBlocked", "TransactionsInDoubt", "Progressing"];
 
 /** @param {Condition} condition */
 const isAsExpected = ({ type, status, reason }) =>

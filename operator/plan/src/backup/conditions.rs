@@ -5,6 +5,9 @@ use quorate_api::{Condition, ConditionStatus};
 
 use crate::model::backup::BackupProblem;
 
+/// The words by which `quorate-backup` warns that a folder is shared.
+const SHARED_FOLDER: &str = "holds another cluster's data";
+
 pub(super) struct ConditionWriter<'a> {
     pub previous: &'a [Condition],
     pub generation: Option<i64>,
@@ -43,14 +46,16 @@ pub struct BackupEvent<'a> {
     pub is_warning: bool,
 }
 
-/// Returns one Event for each condition whose reason has changed, and for each new gap in the archive.
+/// Returns one Event for each condition whose reason has changed, each new gap in the archive, and a shared folder.
 pub fn backup_events<'a>(before: &[Condition], after: &'a [Condition]) -> Vec<BackupEvent<'a>> {
     let event = |condition: &'a Condition| {
         let Condition { kind, reason, message, status, .. } = condition;
         let is_gap = reason == BackupProblem::RESUMED_AFTER_GAP;
-        let is_known =
-            before.iter().any(|old| old.kind == *kind && old.reason == *reason && (!is_gap || old.message == *message));
+        let is_shared = message.contains(SHARED_FOLDER);
+        let is_same = |old: &str| (!is_gap || old == message) && (!is_shared || old.contains(SHARED_FOLDER));
+        let is_known = before.iter().any(|old| old.kind == *kind && old.reason == *reason && is_same(&old.message));
         let is_warning = is_gap
+            || is_shared
             || reason == BackupProblem::AMBIGUOUS_HISTORY
             || (*status != ConditionStatus::True && reason != BackupCheck::EXPIRED);
         (!is_known && reason != BackupProblem::IN_PROGRESS).then_some(BackupEvent { condition, is_warning })

@@ -1,6 +1,8 @@
 //! A cluster as the source of a backup.
 
-use quorate_api::{ConditionStatus, ConsistentCluster, ConsistentClusterSpec, ConsistentClusterStatus, TlsMode, names};
+use quorate_api::{
+    ConditionReason, ConditionStatus, ConsistentCluster, ConsistentClusterSpec, ConsistentClusterStatus, TlsMode, names,
+};
 
 use crate::model::backup::BackupProblem;
 use crate::model::defaults::Defaults;
@@ -35,7 +37,14 @@ impl BackupSource {
             return Err(BackupProblem::new(BackupProblem::CLUSTER_STOPPED, message));
         }
         let status = resource.status.clone().unwrap_or_default();
-        if status.condition("Available").is_none_or(|condition| condition.status != ConditionStatus::True) {
+        let holds = |kind: &str| status.condition(kind).is_some_and(|found| found.status == ConditionStatus::True);
+        if !holds("Available") {
+            let is_starting = status.condition("Writable").is_none_or(|found| {
+                found.reason == ConditionReason::Bootstrapping || found.reason == ConditionReason::Starting
+            });
+            if is_starting && !holds("Stalled") {
+                return Err(BackupProblem::in_progress(format!("waiting for cluster {name} to start")));
+            }
             return Err(unavailable(&format!("does not serve requests; see `kubectl quorate status {name}`")));
         }
         Ok(BackupSource { cluster: with_defaults(cluster, defaults), status })

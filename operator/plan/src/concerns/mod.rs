@@ -1,11 +1,13 @@
 //! The planner rules, grouped into modules called concerns. Each rule returns nothing, a step, or a reason to wait. The
 //! `planner` module sets their order.
 
+pub(crate) mod admission;
 pub(crate) mod authentication;
 pub(crate) mod bootstrap;
 pub(crate) mod budget;
 pub(crate) mod capacity;
 pub(crate) mod delete;
+pub(crate) mod drift;
 pub(crate) mod endpoints;
 pub(crate) mod growth;
 pub(crate) mod health;

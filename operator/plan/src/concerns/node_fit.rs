@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 
 use quorate_api::scheduling::{NodeSelectorOperator, NodeSelectorRequirement, NodeSelectorTerm};
-use quorate_api::{TaintEffect, Toleration, TolerationOperator};
+use quorate_api::{PodTemplate, TaintEffect, Toleration, TolerationOperator};
 
 use crate::model::host::{ComputeAmounts, MemberHost, RefusedResize, TAINT_CORDONED, VolumeReach};
 use crate::model::member::MemberRecord;
 use crate::model::report::{Blocked, Waiting};
 use crate::pass::Pass;
+
+const SPEC_FIELD: &str = "spec.podTemplate.";
 
 fn host<'a>(pass: &Pass<'a>, record: &MemberRecord) -> Option<&'a MemberHost> {
     pass.view.observed.hosts.get(&record.name)
@@ -34,7 +36,8 @@ fn explain(pass: &Pass<'_>, record: &MemberRecord, host: &MemberHost, (problem, 
 /// Returns why the spec asks for a pod that the member's node cannot run.
 pub(crate) fn unsuitable_node(pass: &Pass<'_>, record: &MemberRecord, needs_new_pod: bool) -> Option<Blocked> {
     let host = only_host(pass, record)?;
-    let problem = shortage(pass, host).or_else(|| mismatch(pass, host).filter(|_| needs_new_pod))?;
+    let problem =
+        shortage(pass, host).or_else(|| mismatch(&pass.cluster.pods, SPEC_FIELD, host).filter(|_| needs_new_pod))?;
     let why = explain(pass, record, host, (&problem, "Correct or revert the spec"));
     Some(Blocked::NodeUnsuitable { member: record.name.clone(), why })
 }
@@ -42,7 +45,7 @@ pub(crate) fn unsuitable_node(pass: &Pass<'_>, record: &MemberRecord, needs_new_
 /// Returns why a running member would not get its node back after a restart.
 pub(crate) fn closed_node(pass: &Pass<'_>, record: &MemberRecord) -> Option<Waiting> {
     let host = only_host(pass, record).filter(|_| !pass.view.is_idle(record))?;
-    let why = match untolerated_taint(pass, host)? {
+    let why = match closing_taint(pass, host)? {
         TAINT_CORDONED => {
             explain(pass, record, host, ("is cordoned", "Uncordon the node when its maintenance is over"))
         }
@@ -59,7 +62,9 @@ pub(crate) fn closed_node(pass: &Pass<'_>, record: &MemberRecord) -> Option<Wait
 /// Whether a pod with the current template could take this member's place on its node.
 pub(crate) fn could_hand_over_node(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     host(pass, record).is_none_or(|host| {
-        shortage(pass, host).is_none() && mismatch(pass, host).is_none() && untolerated_taint(pass, host).is_none()
+        shortage(pass, host).is_none()
+            && mismatch(&pass.cluster.pods, SPEC_FIELD, host).is_none()
+            && closing_taint(pass, host).is_none()
     })
 }
 
@@ -86,10 +91,11 @@ fn shortage(pass: &Pass<'_>, host: &MemberHost) -> Option<String> {
     }
 }
 
-fn mismatch(pass: &Pass<'_>, host: &MemberHost) -> Option<String> {
-    let (labels, pods) = (host.labels.as_ref()?, &pass.cluster.pods);
+/// `source` precedes the name of the field in the message.
+pub(super) fn mismatch(pods: &PodTemplate, source: &str, host: &MemberHost) -> Option<String> {
+    let labels = host.labels.as_ref()?;
     if let Some((key, value)) = pods.node_selector.iter().find(|(key, value)| labels.get(*key) != Some(value)) {
-        return Some(format!("lacks the label {key}={value} of spec.podTemplate.nodeSelector"));
+        return Some(format!("lacks the label {key}={value} of {source}nodeSelector"));
     }
     let required =
         pods.affinity.as_ref()?.node_affinity.as_ref()?.required_during_scheduling_ignored_during_execution.as_ref()?;
@@ -98,8 +104,7 @@ fn mismatch(pass: &Pass<'_>, host: &MemberHost) -> Option<String> {
         term.match_expressions.iter().all(|one| is_met(one, labels))
             && term.match_fields.iter().all(|one| is_met(one, &fields))
     };
-    (!required.node_selector_terms.iter().any(matches))
-        .then(|| "does not match spec.podTemplate.affinity.nodeAffinity".to_owned())
+    (!required.node_selector_terms.iter().any(matches)).then(|| format!("does not match {source}affinity.nodeAffinity"))
 }
 
 fn is_met(requirement: &NodeSelectorRequirement, labels: &BTreeMap<String, String>) -> bool {
@@ -117,13 +122,16 @@ fn is_met(requirement: &NodeSelectorRequirement, labels: &BTreeMap<String, Strin
     }
 }
 
-fn untolerated_taint<'a>(pass: &Pass<'_>, host: &'a MemberHost) -> Option<&'a str> {
+fn closing_taint<'a>(pass: &Pass<'_>, host: &'a MemberHost) -> Option<&'a str> {
+    untolerated_taint(&[&pass.cluster.pods.tolerations[..], &host.tolerations].concat(), host)
+}
+
+pub(super) fn untolerated_taint<'a>(tolerations: &[Toleration], host: &'a MemberHost) -> Option<&'a str> {
     let tolerates = |toleration: &Toleration, (key, value): &(String, String)| {
         matches!(toleration.effect, None | Some(TaintEffect::Any | TaintEffect::NoSchedule))
             && toleration.key.as_ref().is_none_or(|own| own.is_empty() || own == key)
             && (toleration.operator == TolerationOperator::Exists
                 || toleration.value.as_deref().unwrap_or_default() == value)
     };
-    let tolerations = || pass.cluster.pods.tolerations.iter().chain(&host.tolerations);
-    host.taints.iter().find(|taint| !tolerations().any(|one| tolerates(one, taint))).map(|(key, _)| key.as_str())
+    host.taints.iter().find(|taint| !tolerations.iter().any(|one| tolerates(one, taint))).map(|(key, _)| key.as_str())
 }

@@ -2,7 +2,7 @@
 
 use quorate_api::DataStatus;
 use quorate_member::health::NEARLY_FULL_PERCENT;
-use quorate_member::sizing::ClusterVersion;
+use quorate_member::sizing::{ClusterVersion, MEMORY_BYTES_MIN};
 
 use crate::model::intent::ValidatedCluster;
 use crate::model::member::MemberRecord;
@@ -129,6 +129,20 @@ pub(crate) fn restart_objection(
     let may_lose_memory = spec.quota_bytes.is_none() || limit > spec.memory_limit();
     member_objection(&quota, record, view)
         .or_else(|| member_objection(&memory, record, view).filter(|_| may_lose_memory))
+}
+
+/// Explains why a member could not run with a memory limit that the spec does not set.
+pub(crate) fn memory_objection(spec: &ValidatedCluster, limit_bytes: u64, view: &ClusterView<'_>) -> Option<String> {
+    let (field, value) = ("its memory limit", format!("{}Mi", limit_bytes >> 20));
+    if limit_bytes < MEMORY_BYTES_MIN {
+        return Some(format!("{field} of {value} is below the {}Mi that a member needs", MEMORY_BYTES_MIN >> 20));
+    }
+    let mut limited = spec.clone();
+    limited.limits.memory = Some(value);
+    let [_, memory, _] = bounds(&limited, spec.storage.size_bytes, view);
+    let data = known_data(spec.last_known.data.as_ref(), view)?;
+    let bound = Some(DataBound { field, ..memory }).filter(|bound| bound.is_below(data.quota_bytes.unsigned_abs()))?;
+    bound.outgrown_by(data.size_bytes.unsigned_abs())
 }
 
 /// Explains why stopped members could not hold the data that they last had, if they started with `spec`.

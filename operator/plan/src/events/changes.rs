@@ -70,8 +70,8 @@ fn transactions_notes(before: &ConsistentClusterStatus, pass: &EventInput<'_>) -
     doubt.into_iter().chain(participants).chain(waits).collect()
 }
 
-/// Warns when a storage fault begins, when a member becomes slow or is kept down by its node or DNS, and when the
-/// progress deadline passes.
+/// Warns when a storage fault begins, when a member becomes slow or is kept down by its node or DNS, when the
+/// progress deadline passes, and when an object keeps differing from the spec.
 fn health_notes(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) -> impl Iterator<Item = EventDraft> {
     let with_new_reason = |kind: &str| {
         now.condition(kind).filter(|now| before.condition(kind).is_none_or(|before| before.reason != now.reason))
@@ -85,7 +85,8 @@ fn health_notes(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus)
         with_new_reason("Degraded").filter(|c| ["NodeNotReady", "NodeCordoned", "DNSFailure"].contains(&&*c.reason));
     let down = down.map(|c| EventDraft::new(EventReason::MemberDown, c.message.clone()));
     let stalled = stalled.map(|c| EventDraft::new(EventReason::Stalled, c.message.clone()));
-    [storage, slow, down, stalled].into_iter().flatten()
+    let drifted = with_new_reason("Drifted").map(|c| EventDraft::new(EventReason::Drifted, c.message.clone()));
+    [storage, slow, down, stalled, drifted].into_iter().flatten()
 }
 
 fn blocked_note(before: &ConsistentClusterStatus, pass: &EventInput<'_>) -> Option<EventDraft> {

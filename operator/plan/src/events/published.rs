@@ -5,7 +5,7 @@ use quorate_api::{ConditionStatus, ConsistentClusterStatus, EventReason, LeaderS
 use super::changes::changes;
 use super::draft::{EventDraft, EventInput, EventSeverity};
 use super::outages::{ENDINGS, UNAVAILABLE, is_planned, outages};
-use super::steps::step_note;
+use super::steps::{skipped_restore_note, step_note};
 use crate::concerns::repair::RESTART_MS_MAX;
 use crate::model::report::{Decision, Operation, Waiting};
 use crate::model::step::{ObjectStep, Step};
@@ -79,7 +79,7 @@ impl Published {
             drafts.extend(self.ended_outages(&before, pass));
         }
         drafts.extend(self.upgrade_note(pass));
-        step_note(pass).into_iter().chain(drafts).collect()
+        step_note(pass).into_iter().chain(skipped_restore_note(pass)).chain(drafts).collect()
     }
 
     fn begun_outages(&mut self, pass: &EventInput<'_>) -> Vec<EventDraft> {

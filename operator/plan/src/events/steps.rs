@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_api::{DataOrigin, EventReason};
+use quorate_api::{DataOrigin, EventReason, names};
 use quorate_member::replication::FAILURE_DOMAIN;
 
 use super::draft::{EventDraft, EventInput};
 use super::replica;
+use crate::model::drift::DriftedObject;
 use crate::model::member::{MemberId, RetireReason};
 use crate::model::observation::Observation;
 use crate::model::report::{Operation, Report};
@@ -20,6 +21,16 @@ pub(super) fn step_note(pass: &EventInput<'_>) -> Option<EventDraft> {
         Step::Member(step) => member_step_note(step, member, pass.observed),
         Step::Object(step) => object_step_note(step, member, report),
     }
+}
+
+/// Warns that the step has adopted volumes, although the spec asks for a restore.
+pub(super) fn skipped_restore_note(pass: &EventInput<'_>) -> Option<EventDraft> {
+    let text = format!(
+        "spec.bootstrap.restore is ignored and no backup is read, because an earlier cluster with this name has left \
+         its volumes. To read the backup, use another name, or create the cluster with the annotation {}: none",
+        names::ANNOTATION_ADOPT
+    );
+    pass.done.filter(|_| pass.plan.report.skips_restore).map(|_| EventDraft::new(EventReason::RestoreSkipped, text))
 }
 
 fn member_step_note(step: &MemberStep, member: &str, observed: &Observation) -> Option<EventDraft> {
@@ -90,6 +101,12 @@ fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<
         }
         ObjectStep::ResizeMember { .. } => {
             EventDraft::new(EventReason::MemberResized, format!("the kubelet was asked to resize {member} in place"))
+        }
+        ObjectStep::RestoreObject(DriftedObject { object, fields }) => {
+            let is_scaled = fields.iter().any(|field| field == "spec.replicas");
+            let hint = if is_scaled { "; each member has one pod, so scale the ConsistentCluster instead" } else { "" };
+            let text = format!("{object} was updated to match the spec in {}{hint}", fields.join(", "));
+            EventDraft::new(EventReason::ObjectRestored, text)
         }
         ObjectStep::DeleteVolume { .. } => {
             EventDraft::new(EventReason::VolumeDeleted, format!("the volume of {member} was deleted"))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_api::{ResourceAmounts, Toleration, units};
+use quorate_api::{PodTemplate, ResourceAmounts, Toleration, units};
 use serde::{Deserialize, Serialize};
 
 /// The taint of a cordoned node.
@@ -24,6 +24,20 @@ pub struct MemberHost {
     /// The most that the member can request on this node.
     pub capacity: Option<ComputeAmounts>,
     pub refused_resize: Option<RefusedResize>,
+}
+
+/// A member's next pod, as a dry run has returned it.
+#[derive(Debug, Clone, Default)]
+pub struct AdmittedPod {
+    pub memory_limit: Option<String>,
+    /// The limit of the pod that it would replace.
+    pub current_memory_limit: Option<String>,
+    /// The requests of all its containers.
+    pub requests: ComputeAmounts,
+    /// What the other pods leave of the member's node. It is read only if the requests rise.
+    pub capacity: Option<ComputeAmounts>,
+    /// Its node selector, node affinity and tolerations.
+    pub placement: PodTemplate,
 }
 
 /// The nodes that can mount a volume.

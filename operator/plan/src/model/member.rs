@@ -187,6 +187,8 @@ pub struct Pod {
     pub termination: Termination,
     /// The end of a terminating pod's grace period, in milliseconds since the Unix epoch.
     pub ends_ms: Option<u64>,
+    /// The first finalizer of the pod.
+    pub finalizer: Option<String>,
     /// Why the member is not running, as reported by its container or the scheduler, such as "ImagePullBackOff" or
     /// "Unschedulable".
     pub waiting_reason: Option<String>,

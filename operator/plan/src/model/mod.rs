@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod changes;
 pub(crate) mod defaults;
+pub mod drift;
 pub(crate) mod finding;
 pub mod host;
 pub mod intent;

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use quorate_api::FindingStatus;
 
 use super::defaults::Defaults;
+use super::drift::ObservedDrift;
 use super::finding::DiagnosedLink;
 use super::host::MemberHost;
 use super::intent::{ClusterKey, TransactionsIntent};
@@ -27,6 +28,7 @@ pub struct Observation {
     /// missing from the observation may still exist.
     pub unread: Vec<String>,
     pub objects: SharedObjects,
+    pub drift: ObservedDrift,
     /// Every member record (StatefulSet) that is labeled with this cluster's UID and incarnation, in any order. The
     /// planner sorts them by name.
     pub records: Vec<MemberRecord>,
@@ -110,6 +112,8 @@ pub struct SharedObjects {
     pub bootstrapped: Option<ClusterId>,
     /// `minAvailable` of the existing PodDisruptionBudget; absent when there is none.
     pub budget_min_available: Option<u32>,
+    /// The other PodDisruptionBudgets of the member that they restrict most, with the disruptions that each allows.
+    pub other_budgets: BTreeMap<String, i32>,
     /// Whether the ConsistentCluster has its finalizer, which blocks its deletion until the `RemoveFinalizer` step.
     pub finalizer: Presence,
     /// The namespace is being deleted, with everything in it.

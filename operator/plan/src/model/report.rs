@@ -107,6 +107,8 @@ pub struct Report {
     pub needs_voter: Option<bool>,
     /// If the step removes a learner because of a fault, the reason for the removal.
     pub abandonment: Option<String>,
+    /// Whether the step adopts volumes instead of restoring `spec.bootstrap.restore`.
+    pub skips_restore: bool,
     /// The changes of the spec that are held, paused or not approved yet.
     pub waiting_changes: Vec<String>,
     /// Whether the planner has no step left for the spec that it follows.

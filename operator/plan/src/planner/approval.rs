@@ -83,6 +83,7 @@ fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
         ObjectStep::AddFinalizer
         | ObjectStep::ApplyObjects { .. }
         | ObjectStep::SetEndpoints { .. }
+        | ObjectStep::RestoreObject(_)
         | ObjectStep::ResizeMember { .. }
         | ObjectStep::SetBudget { .. }
         | ObjectStep::RecordBootstrap { .. }
@@ -136,6 +137,7 @@ fn object_begins(pass: &Pass<'_>, step: &ObjectStep) -> bool {
         ObjectStep::AddFinalizer
         | ObjectStep::ApplyObjects { .. }
         | ObjectStep::SetEndpoints { .. }
+        | ObjectStep::RestoreObject(_)
         | ObjectStep::ResizeMember { .. }
         | ObjectStep::SetBudget { .. }
         | ObjectStep::RecordBootstrap { .. }

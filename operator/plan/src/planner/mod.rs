@@ -16,6 +16,7 @@ use crate::concerns::bootstrap::{bootstrap, seal_and_activate};
 use crate::concerns::budget::budget;
 use crate::concerns::capacity::resume_outgoing;
 use crate::concerns::delete::{plan_deletion, plan_finalizer_removal};
+use crate::concerns::drift::restore_drift;
 use crate::concerns::endpoints::assign_endpoints;
 use crate::concerns::growth::{grow, needs_voter};
 use crate::concerns::manual_requests::{fence_asked, report_fenced, restart_asked, transfer_asked};
@@ -119,9 +120,10 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
     if let Some(what) = pass.view.observed.unread.first() {
         return Decision::Wait(Waiting::ObservationIncomplete { what: what.clone() });
     }
-    let first: [fn(&mut Pass<'_>) -> Next; 11] = [
+    let first: [fn(&mut Pass<'_>) -> Next; 12] = [
         adopt,
         shared_objects,
+        restore_drift,
         delete_superseded,
         rebuild,
         finish_restore,

@@ -8,17 +8,17 @@ use super::availability::{available, not_led};
 use super::progress::{progressing, stalled};
 use super::storage::storage_healthy;
 use super::writable::writable;
-use super::{ConditionText, StatusFacts, findings, no, places, replica, unknown, voters, yes};
+use super::{ConditionText, StatusFacts, findings, no, objects, places, replica, unknown, voters, yes};
 use crate::concerns::authentication::supports_authentication;
 use crate::model::intent::Intent;
 use crate::model::member::MemberRecord;
 use crate::model::member_report::ConfigMember;
 use crate::model::member_report::{MemberReport, ReplicationHealth, TransactionsReport};
 use crate::model::observation::TlsReport;
-use crate::model::report::{Blocked, Decision};
+use crate::model::report::{Blocked, Decision, Waiting};
 use crate::participants::{Standing, unconfirmed};
 use crate::topology::{domain_of, majority_domain};
-use crate::view::quorum;
+use crate::view::{ClusterView, quorum};
 
 /// Audits run every few seconds. After this long without an audit, the condition DataConsistent is Unknown.
 const AUDIT_AGE_MS_MAX: u64 = 300_000;
@@ -49,12 +49,14 @@ fn asleep(has_authentication: bool) -> [(ConditionType, ConditionText); 14] {
 
 pub(super) fn conditions(facts: &StatusFacts<'_>) -> Vec<Condition> {
     let tls = facts.input.observed.tls.as_ref().map(|report| (ConditionType::TLSReady, tls_ready(report)));
-    let tls = tls.into_iter().chain(participants_ready(facts).map(|said| (ConditionType::ParticipantsReady, said)));
+    let optional =
+        tls.into_iter().chain(participants_ready(facts).map(|said| (ConditionType::ParticipantsReady, said)));
+    let optional = optional.chain(objects::drifted(facts).map(|said| (ConditionType::Drifted, said)));
     if facts.is_scaled_to_zero() && facts.failure().is_none() {
         let has_authentication = facts.input.previous.is_some_and(|previous| previous.authentication_enabled);
         return asleep(has_authentication)
             .into_iter()
-            .chain(tls)
+            .chain(optional)
             .map(|(kind, said)| dated(facts, kind, said))
             .collect();
     }
@@ -78,7 +80,13 @@ pub(super) fn conditions(facts: &StatusFacts<'_>) -> Vec<Condition> {
         (ConditionType::Stalled, stalled(facts)),
     ];
     let following = replica::following(facts).map(|said| (ConditionType::Following, said));
-    said.into_iter().chain(tls).chain(following).map(|(kind, said)| dated(facts, kind, said)).collect()
+    let drain = objects::drain_blocked(facts).map(|said| (ConditionType::DrainBlocked, said));
+    said.into_iter()
+        .chain(optional)
+        .chain(following)
+        .chain(drain)
+        .map(|(kind, said)| dated(facts, kind, said))
+        .collect()
 }
 
 fn tls_ready(report: &TlsReport) -> ConditionText {
@@ -107,17 +115,39 @@ fn ready(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Conditio
     match (&facts.input.plan.next, status) {
         (Decision::Blocked(blocked), _) => no(blocked.condition_reason(), blocked.to_string()),
         _ if let Some(held) = &facts.input.plan.report.held => no(held.condition_reason(), held.to_string()),
-        (_, ConditionStatus::Unknown) => unknown(Reason::Unreachable, why.clone()),
         _ if refuses_only_writes(available, writable) => no(Reason::WritesRefused, writable.2.clone()),
+        (Decision::Wait(waiting), _) if let Some(cause) = first_cause(facts, waiting, *status) => cause,
+        (_, ConditionStatus::Unknown) => unknown(Reason::Unreachable, why.clone()),
         (Decision::Steady, ConditionStatus::True) => ready_when_steady(facts, writable),
         (Decision::Steady, ConditionStatus::False) => no(Reason::Unavailable, why.clone()),
         (_, ConditionStatus::False) if facts.input.plan.report.operation.is_none() => {
             no(Reason::Unavailable, why.clone())
         }
         (Decision::Act(step), _) => no(Reason::OperationInProgress, step.name().announcement()),
-        (Decision::Wait(_), _) if let Some((reason, cause)) = facts.outside_fault() => no(reason, cause),
+        (Decision::Wait(waiting @ Waiting::MemberSilent { .. }), _) => no(Reason::MemberUnhealthy, waiting.to_string()),
         (Decision::Wait(waiting), _) => no(Reason::OperationInProgress, waiting.to_string()),
     }
+}
+
+/// Returns the fault of a node or a pod that the operator is waiting for.
+fn first_cause(facts: &StatusFacts<'_>, waiting: &Waiting, available: ConditionStatus) -> Option<ConditionText> {
+    // Members that may be running may also be serving, although the operator cannot reach them.
+    let may_serve = facts.view.records.values().any(|record| !facts.view.is_idle(record));
+    if (available == ConditionStatus::Unknown && may_serve) || !facts.input.observed.unread.is_empty() {
+        return None;
+    }
+    if let Some((reason, cause)) = facts.outside_fault() {
+        return Some(no(reason, cause));
+    }
+    let mut staying = facts.view.records.values().filter(|record| record.retirement.is_none());
+    let (reason, record, cause) = staying.find_map(|record| match ClusterView::refusal(record) {
+        _ if ClusterView::hangs(record, facts.input.now_ms) => {
+            Some((Reason::PodStuck, record, ClusterView::why_stuck(record)))
+        }
+        refusal => refusal.map(|_| (Reason::PodRejected, record, ClusterView::why_down(record))),
+    })?;
+    let waiting = waiting.to_string();
+    Some(no(reason, if waiting.contains(&cause) { waiting } else { format!("{}: {cause}; {waiting}", record.name) }))
 }
 
 fn ready_when_steady(facts: &StatusFacts<'_>, (writable, _, why): &ConditionText) -> ConditionText {

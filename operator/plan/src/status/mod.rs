@@ -8,6 +8,7 @@ mod availability;
 mod conditions;
 mod defaults;
 mod findings;
+mod objects;
 mod progress;
 mod replica;
 mod restore;

@@ -44,6 +44,19 @@ pub enum RotationCause {
     Scheduled,
 }
 
+impl RotationCause {
+    pub fn explanation(self) -> &'static str {
+        match self {
+            RotationCause::SecretMissing => "it had none",
+            RotationCause::Revoked => "the previous ones were revoked or replaced",
+            RotationCause::PasswordEdited => "the password in it was edited",
+            RotationCause::MethodChanged => "the login method has changed",
+            RotationCause::Requested => "a rotation was requested",
+            RotationCause::Scheduled => "a scheduled rotation was due",
+        }
+    }
+}
+
 /// What the operator knows about a user's credentials, apart from the record in its Secret.
 #[derive(Debug, Clone, Copy)]
 pub struct CredentialFacts<'a> {

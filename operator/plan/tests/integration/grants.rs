@@ -142,6 +142,13 @@ fn write_access_ends_although_the_quota_then_has_no_prefix() {
 }
 
 #[test]
+fn removing_the_authentication_field_ends_its_grants() {
+    let before = granting(&json!({"namespace": "shop", "permissions": []}));
+    let after = cluster_with(&json!({}), Some(&before));
+    assert!(matches!(only(&after, user("shop", "app", json!({}))), Err(UserProblem::NotGranted(_))));
+}
+
+#[test]
 fn a_grant_is_withdrawn_even_by_an_invalid_edit() {
     let before = granting(&json!({"namespace": "shop", "permissions": []}));
     let mut edit = json!({"progressDeadline": "soon", "authentication": {"enabled": true}});

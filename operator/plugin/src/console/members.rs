@@ -13,7 +13,7 @@ use quorate_client::{ClientConfig, Pem};
 use quorate_console::{MemberRequest, MemberResponse};
 use quorate_ctl::console::MemberConnections;
 
-use crate::connect::Connection;
+use crate::connect::{Connection, causes};
 use crate::forward::{ForwardFailure, forward};
 use crate::port::MemberPort;
 
@@ -60,7 +60,7 @@ impl ClusterMembers {
             return Err(format!("{} has no member {member}", self.cluster));
         }
         let PortAccess { port, scheme, config } = self.access().await?;
-        let (address, failure) = self.forward_to(member, port).await.map_err(|error| format!("{error:#}"))?;
+        let (address, failure) = self.forward_to(member, port).await.map_err(|error| causes(error.as_ref()))?;
         let sent = self.connections.send(&format!("{scheme}://{address}"), &config, request).await;
         // If the port-forward was refused, report that error. It is more informative than the resulting closed
         // connection.
@@ -84,7 +84,7 @@ impl ClusterMembers {
                 _ => state.access_read_at = Some(Instant::now()),
             }
         }
-        let read = self.read_access().await.map_err(|error| format!("{error:#}"));
+        let read = self.read_access().await.map_err(|error| causes(error.as_ref()));
         let mut state = self.state();
         let access = read.or_else(|error| state.access.take().and_then(Result::ok).ok_or(error));
         state.access.insert(access).clone()

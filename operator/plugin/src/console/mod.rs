@@ -17,7 +17,7 @@ use quorate_ctl::OutputFormat;
 use serde_json::{Value, json};
 
 use self::members::ClusterMembers;
-use crate::connect::{Connection, explain};
+use crate::connect::{Connection, causes, explain};
 use crate::related::list_in_namespace;
 
 #[derive(Args, Debug, Clone)]
@@ -121,7 +121,7 @@ impl KubernetesSource {
 
 impl ConsoleSource for KubernetesSource {
     fn document<'a>(&'a self, document: Document, cluster: &'a str) -> SourceResult<'a, Value> {
-        Box::pin(async move { self.read(document, cluster).await.map_err(|error| format!("{error:#}")) })
+        Box::pin(async move { self.read(document, cluster).await.map_err(|error| causes(error.as_ref())) })
     }
 
     fn send<'a>(&'a self, id: &'a str, member: &'a str, request: MemberRequest) -> SourceResult<'a, MemberResponse> {

@@ -13,7 +13,7 @@ use quorate_units::counted;
 use serde_json::json;
 
 use super::{RecoverArgs, edit};
-use crate::connect::{Connection, explain};
+use crate::connect::{Connection, causes, explain};
 use crate::transactions::reach;
 
 const POLL: Duration = Duration::from_millis(500);
@@ -104,7 +104,7 @@ async fn current_contents(connection: &Connection, cluster: &str) -> String {
         Ok(Ok(found)) => {
             format!("{} at revision {}", counted(found.count, "key"), found.header.unwrap_or_default().revision)
         }
-        Ok(Err(error)) => format!("unknown: {error:#}"),
+        Ok(Err(error)) => format!("unknown: {}", causes(error.as_ref())),
         Err(_) => format!("unknown: no answer within {} s", CONTENTS_TIMEOUT.as_secs()),
     }
 }

@@ -166,3 +166,15 @@ fn a_replacement_completes_when_the_old_member_id_and_statefulset_are_gone() {
     world.records.retain(|r| r.metadata.name.as_deref() != Some(C));
     assert!(matches!(progress(world.seen(), &goal), RequestProgress::Done(_)));
 }
+
+#[test]
+fn a_replacement_is_complete_although_a_finalizer_holds_the_old_pod() {
+    let mut world = World::of("healthy");
+    let goal = world.asked(&UserRequest::Replace { member: C.to_owned() });
+    world.record(C, 0);
+    let held = serde_json::json!({"name": format!("{C}-0"), "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["a/hold"]});
+    world.pods[1].metadata = serde_json::from_value(held).unwrap();
+    assert!(matches!(progress(world.seen(), &goal), RequestProgress::Waiting(_)), "it is still a member");
+    "None".clone_into(&mut world.cluster.status.as_mut().unwrap().members[1].source);
+    assert!(matches!(progress(world.seen(), &goal), RequestProgress::Done(text) if text.contains("a/hold")));
+}

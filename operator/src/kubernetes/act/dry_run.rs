@@ -19,26 +19,47 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::quota::{fits_after, usage};
-use crate::kubernetes::client::request::{MANAGER, timed, verdict};
+use crate::kubernetes::client::request::{MANAGER, timed};
 use crate::kubernetes::render::objects::{self, RecordFacts};
 use crate::kubernetes::render::volume_task;
-use crate::platform::ActError;
 
 /// Fragments of error messages that mean that the dry run could not be performed, rather than that the object is
 /// invalid. This happens if the operator lacks the permission or if a webhook has side effects.
 const INCONCLUSIVE: [&str; 2] = ["cannot create resource", "does not support dry run"];
 
-/// Returns the reason why the API server would reject the object, if any. The callback `freed` returns how much of a
+#[derive(Debug)]
+pub(super) enum DryRunAnswer<K> {
+    /// The object as it would be stored.
+    Admitted(K),
+    Refused(String),
+    /// The dry run has failed for a reason that would not apply to the real object.
+    Inconclusive,
+}
+
+impl<K> DryRunAnswer<K> {
+    pub fn refusal(self) -> Option<String> {
+        if let DryRunAnswer::Refused(why) = self { Some(why) } else { None }
+    }
+}
+
+/// Asks the API server whether it would create the object. The callback `freed` returns how much of a
 /// quota resource will be released before the object is created, in thousandths of its unit.
-async fn refusal_of<K>(client: &Client, object: &K, freed: impl Fn(&str) -> u128) -> Result<Option<String>, kube::Error>
+pub(super) async fn answer_to<K>(
+    client: &Client,
+    object: &K,
+    freed: impl Fn(&str) -> u128,
+) -> Result<DryRunAnswer<K>, kube::Error>
 where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned,
 {
     let api = Api::<K>::namespaced(client.clone(), &object.namespace().unwrap_or_default());
     let params = PostParams { dry_run: true, field_manager: Some(MANAGER.to_owned()) };
     match timed(api.create(&params, object)).await {
-        Ok(_) => Ok(None),
-        Err(kube::Error::Api(status)) => Ok(is_refusal(status.code, &status.message, freed).then_some(status.message)),
+        Ok(admitted) => Ok(DryRunAnswer::Admitted(admitted)),
+        Err(kube::Error::Api(status)) if is_refusal(status.code, &status.message, &freed) => {
+            Ok(DryRunAnswer::Refused(status.message))
+        }
+        Err(kube::Error::Api(_)) => Ok(DryRunAnswer::Inconclusive),
         Err(error) => Err(error),
     }
 }
@@ -47,23 +68,6 @@ fn is_refusal(code: u16, message: &str, freed: impl Fn(&str) -> u128) -> bool {
     // A name conflict (409) does not count as a rejection. The API server checks the name last, so the object has
     // already passed admission.
     code != 409 && !INCONCLUSIVE.iter().any(|words| message.contains(words)) && !fits_after(message, freed)
-}
-
-/// Dry-runs the creation of the pod that the StatefulSet controller would create in place of the current pod.
-///
-/// # Errors
-/// Fails if the API server would reject the pod, or does not respond.
-pub(crate) async fn check_restart(client: &Client, set: &StatefulSet) -> Result<(), ActError> {
-    let (new, member) = (pod(set), set.name_any());
-    let failed = |error| verdict(&format!("dry run of the new pod of {member}"), &error);
-    let api = Api::<Pod>::namespaced(client.clone(), &set.namespace().unwrap_or_default());
-    let old = timed(api.get_opt(&new.name_any())).await.map_err(failed)?;
-    let freed = |resource: &str| old.as_ref().map_or(0, |old| usage(old, resource));
-    refusal_of(client, &new, freed).await.map_err(failed)?.map_or(Ok(()), |why| {
-        Err(ActError::Failed(format!(
-            "the new pod of {member} would be rejected, so the old pod stays: {why}; correct or revert the spec, or change the rule that rejects the pod"
-        )))
-    })
 }
 
 /// Checks with dry runs whether the objects that a pending recovery needs would be admitted, and stores the result in
@@ -103,7 +107,7 @@ async fn seed_refusal(
     let identity = &cluster.identity;
     let name = names::member(&identity.name, names::seed(&identity.uid), u64::MAX, 0);
     // A recovery keeps the old PersistentVolumeClaims, so it frees no quota for the new claim.
-    if let Some(why) = refusal_of(client, &objects::claim(cluster, &name, ""), |_| 0).await? {
+    if let Some(why) = answer_to(client, &objects::claim(cluster, &name, ""), |_| 0).await?.refusal() {
         return Ok(Some(why));
     }
     // Skip the remaining checks once the recovery has stopped members. A quota's reported usage still includes recently
@@ -123,12 +127,14 @@ async fn seed_refusal(
     };
     let mut set = objects::stateful_set(cluster, facts);
     let per_member = |_: &str| observed.records.len() as u128 * 1_000;
-    if let Some(why) = refusal_of(client, &set, per_member).await? {
+    if let Some(why) = answer_to(client, &set, per_member).await?.refusal() {
         return Ok(Some(why));
     }
     // An owner reference needs a UID, which the StatefulSet does not have yet.
     set.metadata.uid = Some(identity.uid.clone());
-    if let Some(why) = refusal_of(client, &objects::member_service(identity, &name, &identity.uid), per_member).await? {
+    if let Some(why) =
+        answer_to(client, &objects::member_service(identity, &name, &identity.uid), per_member).await?.refusal()
+    {
         return Ok(Some(why));
     }
     let of_cluster =
@@ -146,17 +152,19 @@ async fn seed_refusal(
             .clone(),
         restore_into: Some(name.clone()),
     };
-    match refusal_of(client, &pod(&set), freed).await? {
-        None => refusal_of(client, &volume_task::render(cluster, &restore), freed).await,
+    match answer_to(client, &next_pod(&set), freed).await?.refusal() {
+        None => Ok(answer_to(client, &volume_task::render(cluster, &restore), freed).await?.refusal()),
         refusal => Ok(refusal),
     }
 }
 
-fn pod(set: &StatefulSet) -> Pod {
+/// Returns the pod that the StatefulSet controller would create. It has the next ordinal, because the API server does
+/// not return a pod whose name is taken.
+pub(super) fn next_pod(set: &StatefulSet) -> Pod {
     let (name, uid) = (set.name_any(), set.uid().unwrap_or_default());
     let template = set.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
     let metadata = ObjectMeta {
-        name: Some(names::pod(&name)),
+        name: Some(format!("{name}-1")),
         namespace: set.namespace(),
         owner_references: Some(vec![objects::record_owner(&name, &uid)]),
         ..template.metadata.unwrap_or_default()

@@ -4,6 +4,7 @@
 //! version with those in the step, and writes the whole object back under that version. Objects that only the operator
 //! writes, such as Services and the disruption budget, use server-side apply.
 
+pub(super) mod admission;
 pub(super) mod dry_run;
 pub(super) mod labels;
 pub(super) mod orphans;
@@ -14,7 +15,7 @@ mod resize;
 use std::fmt::Debug;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service, ServiceSpec};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
@@ -32,8 +33,10 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::KubernetesPlatform;
+use super::client::dry_run::dry_running;
 use super::client::request::{MANAGER, timed, verdict};
-use super::observe::{RetirementMark, drift};
+use super::drift::{self, managed};
+use super::observe::{NodeCache, RetirementMark};
 use super::render::objects::RecordFacts;
 use super::render::placement::Predecessor;
 use super::render::{follower, network, objects, pod};
@@ -49,8 +52,16 @@ const EVICTIONS_REFUSED_MAX: u32 = 10;
 type ActResult = Result<(), ActError>;
 
 impl KubernetesPlatform {
-    pub(super) async fn take(&self, intent: &Intent, step: &ObjectStep, seen: &ObservedCluster) -> ActResult {
-        let act = Act { client: &self.client, intent, identity: intent.identity(), seen };
+    /// With `failure`, the error of the step's last attempt, this is a dry run of the part that has failed.
+    pub(super) async fn take(
+        &self,
+        intent: &Intent,
+        step: &ObjectStep,
+        seen: &ObservedCluster,
+        failure: Option<&str>,
+    ) -> ActResult {
+        let client = &if failure.is_some() { dry_running(self.client.clone()) } else { self.client.clone() };
+        let act = Act { client, nodes: &self.nodes, intent, identity: intent.identity(), seen, failure };
         match step {
             ObjectStep::AddFinalizer => act.edit_finalizer(|list| list.push(names::FINALIZER_CLUSTER.to_owned())).await,
             ObjectStep::RemoveFinalizer => {
@@ -58,6 +69,7 @@ impl KubernetesPlatform {
             }
             ObjectStep::ApplyObjects { hash, policy, .. } => act.apply_objects(hash, policy.as_deref()).await,
             ObjectStep::SetEndpoints { members } => act.set_endpoints(members).await,
+            ObjectStep::RestoreObject(drifted) => act.restore(&drifted.object).await,
             ObjectStep::ResizeMember { record, pod_uid, template_hash } => {
                 act.resize(record, pod_uid, template_hash).await
             }
@@ -90,23 +102,7 @@ impl KubernetesPlatform {
                 let stamp = json!({"metadata": {"annotations": {names::ANNOTATION_RECORD_UID: record.uid}}});
                 act.patch_volume(volume, stamp).await
             }
-            ObjectStep::GrowVolume { volume, size } => {
-                let grown = json!({
-                    "metadata": {"annotations": {names::ANNOTATION_SIZE: size}},
-                    "spec": {"resources": {"requests": {"storage": size}}},
-                });
-                act.patch_volume(volume, grown).await.map_err(|error| match error {
-                    // Recognize this error by its message, because the API server has no specific code for it. The
-                    // original message refers to the PersistentVolumeClaim, so replace it with a message about the spec
-                    // field that the user edited.
-                    ActError::Failed(why) if why.contains("support resize") => ActError::NotExpandable(format!(
-                        "spec.storage.size is {size}, but the storage class cannot expand volumes; with \
-                         spec.storage.changePolicy Replace, members move to new volumes"
-                    )),
-                    ActError::Failed(why) => ActError::Failed(format!("spec.storage.size is {size}: {why}")),
-                    other => other,
-                })
-            }
+            ObjectStep::GrowVolume { volume, size } => act.grow_volume(volume, size).await,
             ObjectStep::ReleaseVolume { volume } => {
                 let labels = [names::LABEL_CLUSTER_UID, names::LABEL_MANAGED_BY, names::LABEL_INSTANCE];
                 let labels = labels.map(|l| (l.to_owned(), Value::Null));
@@ -139,6 +135,9 @@ struct Act<'a> {
     intent: &'a Intent,
     identity: &'a ClusterIdentity,
     seen: &'a ObservedCluster,
+    nodes: &'a NodeCache,
+    /// In a dry run, the error of the last attempt.
+    failure: Option<&'a str>,
 }
 
 impl Act<'_> {
@@ -163,6 +162,17 @@ impl Act<'_> {
     fn others(&self) -> Vec<String> {
         let members = self.seen.observation.records.iter().filter(|r| r.member_id.is_some() && r.retirement.is_none());
         members.map(|r| r.name.clone()).collect()
+    }
+
+    /// Whether this is a dry run, and the last attempt failed at another object than `what`.
+    fn skips(&self, what: &str) -> bool {
+        self.failure.is_some_and(|why| !why.strip_prefix(what).is_some_and(|rest| rest.starts_with([':', ' '])))
+    }
+
+    async fn restore(&self, object: &str) -> ActResult {
+        let repair =
+            self.seen.repairs.get(object).ok_or_else(|| ActError::Conflict(format!("{object} was not read")))?;
+        drift::write(self.client, repair).await.map(drop).map_err(|error| verdict(object, &error))
     }
 
     async fn edit_finalizer(&self, edit: impl FnOnce(&mut Vec<String>)) -> ActResult {
@@ -231,20 +241,34 @@ impl Act<'_> {
 
     async fn apply_service(&self, api: &Api<Service>, service: &Service, owner: &str) -> ActResult {
         let name = service.name_any();
-        let live = self.refuse_foreign(api, &name, owner).await?;
-        if let Some(repair) = live.and_then(|live| drift::service_repair(&live, self.identity)) {
-            patch(api, &name, patch_params(MANAGER), Patch::Merge(&repair))
-                .await
-                .map_err(|e| verdict(&format!("Service {name}"), &e))?;
+        let what = format!("Service {name}");
+        if self.skips(&what) {
+            return Ok(());
         }
-        let applied = patch(api, &name, patch_params(MANAGER).force(), Patch::Apply(service)).await;
-        applied.map_err(|e| verdict(&format!("Service {name}"), &e))
+        let live = self.refuse_foreign(api, &name, owner).await?;
+        // Server-side apply merges ports by number, so it would add a second port with the name of an edited one.
+        let wanted =
+            ServiceSpec { ports: Some(objects::service_ports(self.identity, &name)), ..ServiceSpec::default() };
+        if let Some(Service { metadata, spec: Some(spec), .. }) = live
+            && let ports = Some(managed::repaired_ports(&spec, &wanted))
+            && let fields = managed::with_repairs_as_applied(&metadata)
+            && (ports != spec.ports || fields.is_some())
+        {
+            let fields = fields.or(metadata.managed_fields);
+            let metadata = json!({"resourceVersion": metadata.resource_version, "managedFields": fields});
+            let repair = json!({"metadata": metadata, "spec": {"ports": ports}});
+            patch(api, &name, patch_params(MANAGER), Patch::Merge(&repair)).await.map_err(|e| verdict(&what, &e))?;
+        }
+        patch(api, &name, patch_params(MANAGER).force(), Patch::Apply(service)).await.map_err(|e| verdict(&what, &e))
     }
 
     async fn apply_policy(&self, hash: Option<&str>) -> ActResult {
         let api = self.api::<NetworkPolicy>();
         let name = names::network_policy(&self.identity.name);
         let what = format!("NetworkPolicy {name}");
+        if self.skips(&what) {
+            return Ok(());
+        }
         let Some(hash) = hash else {
             let Some(live) = timed(api.get_opt(&name)).await.map_err(|e| verdict(&what, &e))? else { return Ok(()) };
             // Do not touch a NetworkPolicy that the cluster does not own.
@@ -282,8 +306,11 @@ impl Act<'_> {
     async fn set_budget(&self, min_available: Option<u32>) -> ActResult {
         let api = self.api::<PodDisruptionBudget>();
         let name = names::budget(&self.identity.name);
-        self.refuse_foreign(&api, &name, &self.identity.uid).await?;
         let what = format!("PodDisruptionBudget {name}");
+        if self.skips(&what) {
+            return Ok(());
+        }
+        self.refuse_foreign(&api, &name, &self.identity.uid).await?;
         match min_available {
             Some(count) => {
                 let budget = objects::budget(self.identity, count);
@@ -343,11 +370,22 @@ impl Act<'_> {
 
     /// Updates a member record (StatefulSet) unless it has changed since it was read.
     async fn edit_record(&self, expect: &RecordRef, edit: impl FnOnce(&mut StatefulSet)) -> ActResult {
+        self.replace_record(expect, false, edit).await.map(drop)
+    }
+
+    /// Returns the record as the API server has admitted it.
+    async fn replace_record(
+        &self,
+        expect: &RecordRef,
+        dry_run: bool,
+        edit: impl FnOnce(&mut StatefulSet),
+    ) -> Result<StatefulSet, ActError> {
         let api = self.api::<StatefulSet>();
         let what = format!("StatefulSet {}", expect.name);
         let mut set = self.live_record(&api, expect).await?;
         edit(&mut set);
-        timed(api.replace(&expect.name, &post_params(), &set)).await.map(drop).map_err(|e| verdict(&what, &e))
+        let params = PostParams { dry_run, ..post_params() };
+        timed(api.replace(&expect.name, &params, &set)).await.map_err(|e| verdict(&what, &e))
     }
 
     async fn live_record(&self, api: &Api<StatefulSet>, expect: &RecordRef) -> Result<StatefulSet, ActError> {
@@ -386,10 +424,11 @@ impl Act<'_> {
             let kept = self.with_granted_size(record).await?;
             return self.edit_record(record, |set| self.render(set, &kept, start, template_hash)).await;
         }
-        if self.runs(record) {
-            let mut set = self.live_record(&self.api(), record).await?;
-            self.render(&mut set, cluster, start, template_hash);
-            dry_run::check_restart(self.client, &set).await?;
+        // The template of a pod that stays is only being repaired.
+        if self.runs(record) && known.and_then(|r| r.pod.as_ref()).is_none_or(|pod| pod.template_hash != template_hash)
+        {
+            let set = self.replace_record(record, true, |set| self.render(set, cluster, start, template_hash)).await?;
+            self.check_restart(&set).await?;
         }
         self.edit_record(record, |set| self.render(set, cluster, start, template_hash)).await
     }
@@ -404,7 +443,7 @@ impl Act<'_> {
             RecordFacts { name: &name, start, template_hash, is_voter, others: &others, succeeds: succeeds.as_ref() };
         let template = pod::template(cluster, facts);
         annotate(set, names::ANNOTATION_TEMPLATE_HASH, template_hash.to_owned());
-        drift::reclaim_fields(&mut set.metadata);
+        managed::reclaim_fields(&mut set.metadata);
         // Replace the common labels. The old ones are those that the StatefulSet shares with its old template.
         let old =
             set.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref()?.labels.clone()).unwrap_or_default();
@@ -436,9 +475,9 @@ impl Act<'_> {
         config_at: ConfigId,
         reason: RetireReason,
     ) -> ActResult {
-        // Check first that the StatefulSet is unchanged. Otherwise its update would fail only after the pod's voter
+        // Check first that the StatefulSet can be updated. Otherwise its update would fail only after the pod's voter
         // label had already been removed.
-        self.live_record(&self.api::<StatefulSet>(), record).await?;
+        self.replace_record(record, true, |_| ()).await?;
         let pods = self.api::<Pod>();
         let known = self.seen.observation.records.iter().find(|r| r.uid == record.uid);
         if let Some(pod) = known.and_then(|r| r.pod.as_ref()) {
@@ -489,10 +528,10 @@ impl Act<'_> {
         evict: Eviction,
         refused: impl FnOnce(&str) -> u32,
     ) -> ActResult {
-        if self.runs(record) {
+        if self.runs(record) && !self.failure.is_some_and(|why| why.starts_with("eviction")) {
             // Check that the new pod would be admitted, because an admission rule or a quota may have been added since
             // the current pod was created.
-            dry_run::check_restart(self.client, &self.live_record(&self.api(), record).await?).await?;
+            self.check_restart(&self.live_record(&self.api(), record).await?).await?;
         }
         match evict {
             Eviction::Delete => self.delete_pod(record, pod_uid).await,
@@ -551,6 +590,24 @@ impl Act<'_> {
         create(&self.api(), &claim).await.map_err(|e| verdict(&format!("volume of {}", record.name), &e))
     }
 
+    async fn grow_volume(&self, volume: &VolumeRef, size: &str) -> ActResult {
+        let grown = json!({
+            "metadata": {"annotations": {names::ANNOTATION_SIZE: size}},
+            "spec": {"resources": {"requests": {"storage": size}}},
+        });
+        self.patch_volume(volume, grown).await.map_err(|error| match error {
+            // Recognize this error by its message, because the API server has no specific code for it. The
+            // original message refers to the PersistentVolumeClaim, so replace it with a message about the spec
+            // field that the user edited.
+            ActError::Failed(why) if why.contains("support resize") => ActError::NotExpandable(format!(
+                "spec.storage.size is {size}, but the storage class cannot expand volumes; with \
+                         spec.storage.changePolicy Replace, members move to new volumes"
+            )),
+            ActError::Failed(why) => ActError::Failed(format!("spec.storage.size is {size}: {why}")),
+            other => other,
+        })
+    }
+
     async fn patch_volume(&self, volume: &VolumeRef, mut change: Value) -> ActResult {
         change["metadata"]["uid"] = json!(volume.uid);
         change["metadata"]["resourceVersion"] = json!(volume.resource_version);
@@ -606,7 +663,7 @@ pub(super) fn patch_params(manager: &str) -> PatchParams {
     PatchParams { field_manager: Some(manager.to_owned()), ..PatchParams::default() }
 }
 
-fn post_params() -> PostParams {
+pub(super) fn post_params() -> PostParams {
     PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() }
 }
 
@@ -631,11 +688,7 @@ fn annotate_id(set: &mut StatefulSet, id: MemberId) {
 }
 
 fn annotate_start(set: &mut StatefulSet, start: StartAs) {
-    let mode = match start {
-        StartAs::Seed => "seed",
-        StartAs::Member => "member",
-    };
-    annotate(set, names::ANNOTATION_START, mode.to_owned());
+    annotate(set, names::ANNOTATION_START, objects::start_annotation(start).to_owned());
 }
 
 fn set_replicas(set: &mut StatefulSet, replicas: i32) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use quorate_api::units;
+use quorate_plan::host::ComputeAmounts;
 
 /// Parses a Kubernetes quantity, in the format that the API server writes, into thousandths of its unit.
 fn millis(quantity: &str) -> Option<u128> {
@@ -34,6 +35,12 @@ pub(super) fn fits_after(message: &str, freed: impl Fn(&str) -> u128) -> bool {
         Some(each.collect::<Option<Vec<bool>>>()?.into_iter().all(|fits| fits))
     };
     fits().unwrap_or(false)
+}
+
+/// Returns what the scheduler reserves for the pod.
+pub(super) fn requests(pod: &Pod) -> ComputeAmounts {
+    let used = |resource, unit: u128| u64::try_from(usage(pod, resource) / unit).unwrap_or(u64::MAX);
+    ComputeAmounts { cpu_millis: used("cpu", 1), memory_bytes: used("memory", 1_000) }
 }
 
 /// Returns how much of a quota resource, such as `limits.memory`, the pod uses, in thousandths.

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Patch, PatchParams};
-use quorate_api::names;
+use quorate_api::{names, units};
 use quorate_plan::host::{ComputeAmounts, RefusedResize};
 use quorate_plan::{RecordRef, ValidatedCluster};
 use serde_json::{Value, json};
@@ -57,6 +57,11 @@ impl Act<'_> {
             }
             checked => checked.map_err(failed)?,
         };
+        // The kubelet decides whether the node has room, so only a changed limit needs to be judged here.
+        let bytes = |limit: &Option<String>| limit.as_deref().and_then(units::quantity_bytes);
+        if bytes(&ContainerSize::desired(&resized).limits.memory) != bytes(&limits.memory) {
+            self.judge_admitted(&record.name, &timed(api.get(&name)).await.map_err(failed)?, &resized).await?;
+        }
         let begun = json!({
             names::ANNOTATION_TEMPLATE_HASH: RESIZING,
             names::ANNOTATION_RESIZED: ContainerSize::desired(&resized).stamp(),

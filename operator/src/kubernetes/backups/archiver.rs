@@ -46,8 +46,7 @@ impl BackupScope<'_> {
         let hash = |pod: &Pod| pod.annotations().get(ANNOTATION_TEMPLATE_HASH).cloned();
         let (mut pods, mut scan) = (Vec::new(), None);
         for pod in self.children::<Pod>(LABEL_SCHEDULE_UID, schedule).await? {
-            let created_ms = pod.creation_timestamp().map_or(0, |time| time.0.as_millisecond().cast_unsigned());
-            let age_ms = now_ms.saturating_sub(created_ms);
+            let age_ms = diagnose::age_ms(&pod, now_ms);
             let is_current = hash(&pod) == wanted.as_ref().and_then(hash);
             let report = self.archiver_report(&pod, age_ms).await;
             if is_current && report.is_ok() {

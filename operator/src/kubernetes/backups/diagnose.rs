@@ -6,6 +6,7 @@ use kube::{Api, Client, Resource, ResourceExt};
 use quorate_plan::backup::{BackupOutput, BackupProblem};
 
 use super::BackupScope;
+use super::archiver::STARTUP_MS;
 use super::workload::CONTAINER;
 use crate::clock::now_ms;
 use crate::kubernetes::client::request::timed;
@@ -59,9 +60,18 @@ fn not_started(message: &str) -> BackupProblem {
 pub(in crate::kubernetes) async fn why_pending(client: &Client, pod: &Pod) -> Option<BackupProblem> {
     pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Pending"))?;
     match obstacle(pod) {
-        None => latest_warning(client, pod).await,
+        None => latest_warning(client, pod).await.filter(|problem| !is_slow_start(pod, problem, now_ms())),
         Some(problem) => unless_provisioning(pod, problem, now_ms()),
     }
+}
+
+pub(super) fn age_ms(pod: &Pod, now_ms: u64) -> u64 {
+    now_ms.saturating_sub(pod.creation_timestamp().map_or(0, |time| time.0.as_millisecond().cast_unsigned()))
+}
+
+/// A busy kubelet gives up reading a Secret after a second, and tries again.
+fn is_slow_start(pod: &Pod, problem: &BackupProblem, now_ms: u64) -> bool {
+    problem.message.contains("failed to sync") && age_ms(pod, now_ms) < STARTUP_MS
 }
 
 /// The scheduler refuses every new pod with a scratch volume until the volume's claim is ready, which is no fault.
@@ -71,10 +81,9 @@ fn unless_provisioning(pod: &Pod, problem: BackupProblem, now_ms: u64) -> Option
     if !awaits_claim || volumes.all(|volume| volume.ephemeral.is_none()) {
         return Some(problem);
     }
-    let created_ms = pod.creation_timestamp().map_or(0, |time| time.0.as_millisecond().cast_unsigned());
     let remedy = "check scratchVolume.storageClassName and the namespace's ResourceQuota";
     let message = format!("{}; {remedy}", problem.message.trim_end_matches('.'));
-    (now_ms.saturating_sub(created_ms) >= PROVISIONING_MS).then_some(BackupProblem { message, ..problem })
+    (age_ms(pod, now_ms) >= PROVISIONING_MS).then_some(BackupProblem { message, ..problem })
 }
 
 /// Returns the object's latest warning Event. Failed mounts and rejected pods are reported only in Events.
@@ -100,6 +109,13 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn a_slow_read_of_a_secret_is_reported_only_if_it_lasts() {
+        let (pod, slow) = (Pod::default(), not_started("failed to sync secret cache: timed out"));
+        assert_eq!([0, STARTUP_MS].map(|age_ms| is_slow_start(&pod, &slow, age_ms)), [true, false]);
+        assert!(!is_slow_start(&pod, &not_started("secret \"key\" not found"), 0));
+    }
 
     #[test]
     fn waiting_for_a_scratch_volume_is_reported_only_if_it_lasts() {

@@ -14,7 +14,7 @@ use quorate_plan::backup::run::{BackupJob, backup_name, backup_status, remaining
 use quorate_plan::backup::scan::{ScanInput, scans_folder};
 use quorate_plan::backup::schedule::check_backup;
 
-use super::{BUSY, BackupContext, BackupScope, IDLE, command, diagnose, resources, workload};
+use super::{BUSY, BackupContext, BackupScope, IDLE, busy_interval, command, diagnose, resources, workload};
 use crate::clock::now_ms;
 
 /// The number of times that a backup Job retries a failed pod. One retry lets a backup survive an eviction or an
@@ -47,7 +47,7 @@ pub(super) async fn reconcile(cached: Arc<ConsistentBackup>, context: Arc<Backup
         scope.write_status(&backup, &status).await?;
         scope.announce(&backup, &before.conditions, &status.conditions).await;
     }
-    Ok(Action::requeue(BUSY))
+    Ok(Action::requeue(busy_interval(status.conditions.iter().map(|condition| &condition.last_transition_time))))
 }
 
 fn has_ended(job: &Job) -> bool {

@@ -23,8 +23,8 @@ use kube::runtime::controller::{Action, Controller};
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::runtime::reflector::Store;
 use kube::{Api, Client, Resource, ResourceExt};
-use quorate_api::Condition;
 use quorate_api::backup::{ConsistentBackup, ConsistentScheduledBackup};
+use quorate_api::{Condition, units};
 use quorate_plan::backup::{BackupEvent, BackupProblem, backup_events};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -34,6 +34,7 @@ use super::client::request::{MANAGER, timed};
 use super::observe::cache;
 use super::queue;
 use crate::args::RunArgs;
+use crate::clock::now_ms;
 use crate::metrics::Metrics;
 
 /// The polling interval while a backup or a scan is in progress. Jobs and pods are polled rather than watched.
@@ -70,6 +71,12 @@ pub(super) async fn run(client: &Client, args: &RunArgs, metrics: Arc<Metrics>) 
         queue::run(backups, args.concurrency, job::reconcile, retry, context.clone()),
         queue::run(schedules, args.concurrency, schedule::reconcile, retry, context),
     );
+}
+
+/// The polling interval for work that began or last changed at one of these times. It grows while the work waits.
+fn busy_interval<'a>(times: impl Iterator<Item = &'a String>) -> Duration {
+    let age_ms = times.filter_map(|time| units::unix_ms(time)).max().map_or(0, |at_ms| now_ms().saturating_sub(at_ms));
+    Duration::from_millis(age_ms / 6).clamp(BUSY, IDLE)
 }
 
 fn retry<K: NamespacedKind>(resource: Arc<K>, error: &kube::Error, context: Arc<BackupContext>) -> Action {

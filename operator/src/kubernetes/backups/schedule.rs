@@ -14,7 +14,7 @@ use quorate_plan::backup::archiver::report_archiver;
 use quorate_plan::backup::scan::ScanInput;
 use quorate_plan::backup::schedule::{ScheduleInput, ScheduledRun, check_schedule, plan_schedule};
 
-use super::{BUSY, BackupContext, BackupScope, IDLE};
+use super::{BUSY, BackupContext, BackupScope, IDLE, busy_interval};
 use crate::clock::now_ms;
 
 pub(super) async fn reconcile(
@@ -68,9 +68,14 @@ pub(super) async fn reconcile(
     }
     scope.delete::<Pod>(&scan.finished_pods).await?;
     let is_starting = plan.status.conditions.iter().any(|condition| condition.reason == BackupProblem::IN_PROGRESS);
-    let is_busy =
-        is_starting || scan.is_running || plan.start.is_some() || !backups.iter().all(ConsistentBackup::is_finished);
-    Ok(Action::requeue(if is_busy { BUSY } else { IDLE }))
+    let changes = plan.status.conditions.iter().map(|condition| &condition.last_transition_time);
+    Ok(Action::requeue(if scan.is_running || plan.start.is_some() {
+        BUSY
+    } else if is_starting || !backups.iter().all(ConsistentBackup::is_finished) {
+        busy_interval(changes.chain(&plan.status.last_schedule_time))
+    } else {
+        IDLE
+    }))
 }
 
 fn scheduled_backup(schedule: &ConsistentScheduledBackup, run: &ScheduledRun) -> ConsistentBackup {

@@ -96,13 +96,15 @@ impl CertificateController {
     }
 
     /// Reconciles the certificates of one cluster. `renew_only` is set if the cluster is paused or its spec is invalid:
-    /// certificates are then renewed, but no CA is created or rotated.
+    /// certificates are then renewed, but no CA is created or rotated. A recheck skips cert-manager's Certificates
+    /// unless there is a fault.
     pub async fn reconcile(
         &self,
         client: &Client,
         cluster: &ValidatedCluster,
         observed: &Observation,
         renew_only: bool,
+        is_recheck: bool,
     ) {
         let uid = cluster.identity.uid.clone();
         // If the members could not be observed, keep the previous state.
@@ -115,14 +117,16 @@ impl CertificateController {
             self.states.lock().expect("the lock is not poisoned").remove(&uid);
             return;
         }
-        let mut rotated = Vec::new();
+        // Keep the rotations that no pass has reported yet.
+        let mut rotated = self.state(&uid).map(|kept| kept.report.rotated).unwrap_or_default();
         let issuer = CertificateIssuer { cluster, lifetimes: self.lifetimes };
         let secrets = Secrets { client, cluster, observed, renew_only, issuer };
         let outcome = self.work(&secrets, &mut rotated).await;
-        let asked = self.ask_cert_manager(&secrets).await;
+        let before = self.state(&uid);
+        let is_sound = is_recheck && before.as_ref().is_some_and(|kept| kept.report.fault.is_none());
+        let asked = if is_sound { None } else { self.ask_cert_manager(&secrets).await };
         let missing = secrets.missing().await;
         let mut report = TlsReport { fault: None, waits: None, rotated, not_after: None };
-        let before = self.state(&uid);
         let (mut access, mut cas) = before.map_or((None, None), |kept| (kept.access, kept.cas));
         // The expiry times that members report are available even if reconciliation failed.
         report.not_after = self.ends_in_use(&uid).into_iter().min();
@@ -204,6 +208,11 @@ impl CertificateController {
         Some(shown)
     }
 
+    /// Whether certificates were rotated since the last call of [`CertificateController::status`].
+    pub fn has_rotated(&self, uid: &str) -> bool {
+        self.state(uid).is_some_and(|kept| !kept.report.rotated.is_empty())
+    }
+
     /// Drops the state of a deleted cluster.
     pub fn forget(&self, uid: &str) {
         self.states.lock().expect("the lock is not poisoned").remove(uid);
@@ -272,7 +281,7 @@ impl CertificateController {
         let grace = (leaf / 10).min(GRACE_SECONDS_MAX) + SKEW_SECONDS.min(leaf / 10);
         let mut faults = BTreeMap::<CertificateHolder, CertificateFault>::new();
         for _ in 0..ROUNDS_MAX {
-            let (ca, mut inventory) = secrets.inventory(&holders, self.in_use(secrets), &mut faults).await?;
+            let ([ca, admin], mut inventory) = secrets.inventory(&holders, self.in_use(secrets), &mut faults).await?;
             inventory.trusted_elsewhere = self.trusted_elsewhere(&secrets.cluster.identity.uid);
             let able: Vec<CertificateHolder> =
                 holders.iter().filter(|holder| !faults.contains_key(holder)).cloned().collect();
@@ -282,7 +291,7 @@ impl CertificateController {
                 return Err("the cluster has no certificate authority, and none is created while spec.paused is true or the spec is invalid".to_owned());
             }
             if changes.is_empty() {
-                let access = secrets.access().await?;
+                let access = secrets.access(admin).await?;
                 let pem = bundle(&ca.and_then(|secret| secret.data).unwrap_or_default());
                 let cas = String::from_utf8(pem).map_err(|_| "the CA bundle is not PEM")?;
                 return Ok(InventoryPass { inventory, access, cas, fault: faults.into_values().next() });

@@ -169,14 +169,14 @@ impl Secrets<'_> {
     }
 
     /// Reads all certificates. Also returns the CA Secret, so that later changes can be made conditional on its
-    /// resource version. If the Secret of a member, a client or the operator cannot be read, the error is added to
-    /// `faults`.
+    /// resource version, and the operator's own Secret. If the Secret of a member, a client or the operator cannot be
+    /// read, the error is added to `faults`.
     pub async fn inventory(
         &self,
         holders: &[CertificateHolder],
         running: BTreeMap<String, Option<InUse>>,
         faults: &mut BTreeMap<CertificateHolder, CertificateFault>,
-    ) -> Result<(Option<Secret>, CertificateInventory), CertificateFault> {
+    ) -> Result<([Option<Secret>; 2], CertificateInventory), CertificateFault> {
         let name = names::ca_secret(&self.cluster.identity.name);
         let secret = self.read_ca(&name).await?;
         let none = SecretData::new();
@@ -189,7 +189,7 @@ impl Secrets<'_> {
                 )
             })?),
         };
-        let mut held = BTreeMap::new();
+        let (mut held, mut admin) = (BTreeMap::new(), None);
         for holder in holders {
             if faults.contains_key(holder) {
                 continue;
@@ -209,6 +209,9 @@ impl Secrets<'_> {
                     && self.issuer.is_named(holder, secret)
                     && identifies_ca(secret)
             };
+            if *holder == CertificateHolder::Admin {
+                admin.clone_from(&secret);
+            }
             let Some(secret) = secret.filter(fits) else { continue };
             held.extend(held_in(&secret, data).map(|what| (holder.clone(), what)));
             if *holder == CertificateHolder::Client
@@ -217,7 +220,7 @@ impl Secrets<'_> {
                 faults.insert(holder.clone(), fault);
             }
         }
-        Ok((secret, CertificateInventory { cas, held, running, ..CertificateInventory::default() }))
+        Ok(([secret, admin], CertificateInventory { cas, held, running, ..CertificateInventory::default() }))
     }
 
     fn set_endpoints(&self, data: &mut SecretData) {
@@ -234,10 +237,10 @@ impl Secrets<'_> {
         self.write(Some(&CertificateHolder::Client), &secret.name_any(), Some(secret), data, None).await
     }
 
-    pub async fn access(&self) -> Result<AdminCredentials, CertificateFault> {
+    pub async fn access(&self, known: Option<Secret>) -> Result<AdminCredentials, CertificateFault> {
         let name = self.name_of(&CertificateHolder::Admin);
-        let secret = self.read(&name).await?.ok_or_else(|| format!("Secret {name} is gone"))?;
-        access_in(&name, secret)
+        let secret = if known.is_some() { known } else { self.read(&name).await? };
+        access_in(&name, secret.ok_or_else(|| format!("Secret {name} is gone"))?)
     }
 
     pub async fn apply_change(

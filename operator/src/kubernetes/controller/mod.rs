@@ -1,13 +1,13 @@
 //! Schedules a pass for each cluster when one of its objects changes, and every few seconds to keep the status current.
 //!
-//! Clusters in a steady state are checked against the watch cache, so they put almost no load on the API server.
-//!
-//! The operator reads live before each step, after edits and every 25 s. It does not watch Secrets,
-//! because that permission would expose all of them.
+//! A cluster is read live after each change and before each step. In between, `cached` passes ask only the members,
+//! and `pace` limits the remaining requests to the API server.
 
+mod cached;
 mod handover;
 pub(super) mod lease;
 mod ownership;
+pub(super) mod pace;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -17,27 +17,29 @@ use futures::channel::mpsc;
 use kube::runtime::controller::{Action, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
-use quorate_api::{AwaitedVoterStatus, ConsistentCluster, EventReason, names};
-use quorate_plan::{Decision, Intent, ObjectStep, Step};
+use quorate_api::{AwaitedVoterStatus, ConsistentCluster, ConsistentClusterStatus, EventReason, names};
+use quorate_plan::{Blocked, ClusterIdentity, Decision, Intent, ObjectStep, Step, Waiting};
 use tokio::task::JoinSet;
 
 use super::act::orphans;
 use super::client::request::timed;
 use super::observe::cache::Watches;
-use super::status::{Publisher, is_up_to_date};
+use super::observe::remembered::{RememberedRead, WatchedVersions};
+use super::status::Publisher;
 use super::{KubernetesPlatform, queue};
 use crate::args::RunArgs;
 use crate::members::MemberClients;
 use crate::metrics::Metrics;
+use crate::platform::ActError;
 use crate::reconcile::{self, Acted, PassResult};
+use cached::CachedState;
 use lease::Lease;
+use pace::ReadPace;
 
 /// The interval between passes while an operation is in progress.
 const MOVING: Duration = Duration::from_secs(1);
 /// The interval between passes for a cluster in a steady state. It keeps the status less than ten seconds old.
 const STEADY: Duration = Duration::from_secs(4);
-/// How often a steady cluster is read directly from the API server, because watches may lag.
-const LIVE_EVERY: Duration = Duration::from_secs(25);
 /// The delay between a step and the next pass, which lets the step's effects appear.
 const AFTER_STEP: Duration = Duration::from_millis(50);
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
@@ -67,46 +69,19 @@ struct Context {
 struct ClusterMemory {
     /// The number of consecutive passes that failed.
     refusals: u32,
-    /// The last pass that read directly from the API server, if that pass read every object and took no step.
-    steady: Option<LastSteady>,
+    /// Present while the last live read is complete and no step has outdated it.
+    cached: Option<CachedState>,
+    pace: Option<ReadPace>,
+    /// Whether the last live read has failed in part.
+    is_unread: bool,
+    /// See `act::admission::retry_refused_pods`.
+    retried_pods: BTreeMap<String, String>,
     /// Another operator that claims this cluster.
     other: Option<ownership::Other>,
     /// An in-memory copy of `status.awaitedVoter`. It is needed because the CRD of release 0.3 cannot store that field.
     awaited_voter: Option<AwaitedVoterStatus>,
     /// The task that polls a replica for the demotion of its source. Dropping the set stops the task.
     handover_poll: JoinSet<()>,
-}
-
-#[derive(Debug)]
-struct LastSteady {
-    at: Instant,
-    requested: RequestedState,
-}
-
-/// The parts of the resource that the user controls.
-#[derive(Debug, PartialEq, Eq)]
-struct RequestedState {
-    generation: Option<i64>,
-    annotations: BTreeMap<String, String>,
-}
-
-impl RequestedState {
-    fn of(cluster: &ConsistentCluster) -> RequestedState {
-        let annotations = cluster.annotations().clone();
-        RequestedState { generation: cluster.metadata.generation, annotations }
-    }
-}
-
-impl ClusterMemory {
-    /// Returns whether a pass may use the watch cache instead of reading from the API server. The cache may be used
-    /// only if a recent direct read found the cluster in a steady state, and the spec and annotations have not changed
-    /// since then.
-    fn may_use_cache(&self, intent: &Intent, cluster: &ConsistentCluster, now: Instant) -> bool {
-        let is_steady = |steady: &LastSteady| {
-            now.duration_since(steady.at) < LIVE_EVERY && steady.requested == RequestedState::of(cluster)
-        };
-        !matches!(intent, Intent::Delete(_)) && self.steady.as_ref().is_some_and(is_steady)
-    }
 }
 
 pub(super) async fn run(
@@ -154,10 +129,37 @@ fn cluster_of(object: &impl ResourceExt) -> Option<ObjectRef<ConsistentCluster>>
 }
 
 async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Result<Action, kube::Error> {
-    let check_cache = context.check_cache(&cached).await;
-    if let CacheCheck::Current(action) = check_cache {
-        return Ok(action);
+    let (identity, started) = (ClusterIdentity::of(&cached), Instant::now());
+    let (state, pace) = context.note(&identity.uid, |known| (known.cached.take(), known.pace));
+    let mut pace = pace.unwrap_or(ReadPace::new(started));
+    let watch_failures = context.platform.cache.failure_count();
+    let objects = context.platform.cache.objects(&identity);
+    let versions = objects.as_ref().map(|objects| WatchedVersions::of(objects, &identity.name));
+    if let (Some(mut state), Some(objects), Some(versions)) = (state, &objects, &versions) {
+        if versions.needs_live_read_after(&state.read.versions) {
+            pace.note_change(started);
+        } else if let Some(pass) = context.cached_pass(&cached, objects, &mut state, &mut pace).await {
+            let intent = Intent::of(&cached);
+            context.share(&cached, &intent, &pass, started);
+            state.resource_version = match context.publisher.publish_status(&cached, &intent, &pass).await {
+                Ok(version) => version,
+                Err(error) => return Ok(context.status_failed(&intent, &error)),
+            };
+            state.awaits_node = awaits_node(&pass);
+            context.note(&identity.uid, |known| (known.cached, known.pace) = (Some(state), Some(pace)));
+            return Ok(Action::requeue(interval(&pass).min(pace.until_recheck(Instant::now()))));
+        }
     }
+    live_pass(&cached, &context, pace, versions.map(|versions| (versions, watch_failures))).await
+}
+
+/// `watched` is the state of the cache and its number of failures, from before the first read.
+async fn live_pass(
+    cached: &ConsistentCluster,
+    context: &Arc<Context>,
+    mut pace: ReadPace,
+    watched: Option<(WatchedVersions, u64)>,
+) -> Result<Action, kube::Error> {
     let started = Instant::now();
     let namespace = cached.namespace().unwrap_or_default();
     let name = cached.name_any();
@@ -176,50 +178,61 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
         return Ok(Action::requeue(STEPPED_BACK));
     }
     let uid = &intent.identity().uid;
-    let mut previous = cluster.status.clone();
-    if let Some(previous) = previous.as_mut().filter(|previous| previous.awaited_voter.is_none()) {
-        previous.awaited_voter = context.note(uid, |known| known.awaited_voter.clone());
-    }
-    let pass = reconcile::pass(&context.platform, &context.members, &intent, previous.as_ref()).await;
-    context.note(uid, |known| known.awaited_voter.clone_from(&pass.status.awaited_voter));
-    context.platform.certificates.note_in_use(intent.identity(), &pass.seen);
-    context.platform.users.note(&intent, &pass.seen);
-    context.note(uid, |known| {
-        // If the cache disagreed with the status, the next pass must also read from the API server. The cache may stay
-        // wrong indefinitely, for example if an object's label was removed.
-        let is_steady = is_steady(&pass) && !matches!(check_cache, CacheCheck::Outdated);
-        known.steady = is_steady.then(|| LastSteady { at: started, requested: RequestedState::of(&cluster) });
-    });
-    context.poll_for_handover(&cluster, &pass);
-    let reported = context.publisher.publish_pass(&cluster, &intent, &pass).await;
-    context.metrics.observe(&intent, &pass, started.elapsed());
-    if let Err(error) = reported {
-        context.metrics.error("StatusNotWritten");
-        tracing::warn!(cluster = format!("{namespace}/{name}"), "the status was not written: {error}");
-        return Ok(Action::requeue(context.backoff(uid)));
-    }
+    let pass =
+        reconcile::pass(&context.platform, &context.members, &intent, context.previous_status(&cluster).as_ref()).await;
+    context.share(&cluster, &intent, &pass, started);
+    let resource_version = match context.publisher.publish_pass(&cluster, &intent, &pass).await {
+        Ok(version) => version,
+        Err(error) => return Ok(context.status_failed(&intent, &error)),
+    };
     if matches!(pass.acted, Acted::Done(Step::Object(ObjectStep::RemoveFinalizer))) {
         context.forget(&namespace, &name, uid);
         return Ok(Action::await_change());
     }
     context.sweep();
-    Ok(Action::requeue(context.pause(uid, &pass)))
+    let has_rotated = pass.seen.observation.tls.as_ref().is_some_and(|report| !report.rotated.is_empty());
+    let is_complete = pass.seen.observation.unread.is_empty();
+    let was_complete = !context.note(uid, |known| std::mem::replace(&mut known.is_unread, !is_complete));
+    if has_rotated || is_complete != was_complete || matches!(pass.acted, Acted::Done(_)) {
+        pace.note_change(started);
+    }
+    pace.note_live_read(started, is_at_rest(&pass));
+    let pause = if is_complete { context.pause(uid, &pass) } else { pace.growing_interval() };
+    let is_outdated = matches!(pass.acted, Acted::Done(_) | Acted::Refused(_, ActError::Conflict(_)));
+    let state = watched.filter(|_| is_complete && !is_outdated).map(|(versions, watch_failures)| CachedState {
+        awaits_node: awaits_node(&pass),
+        read: RememberedRead::new(pass.seen, versions),
+        resource_version,
+        watch_failures,
+    });
+    context.note(uid, |known| (known.cached, known.pace) = (state, Some(pace)));
+    Ok(Action::requeue(pause))
 }
 
-/// The result of a pass that used the watch cache.
-enum CacheCheck {
-    /// The status is current, and no step is due.
-    Current(Action),
-    Outdated,
-    /// The cache was not used, because a direct read from the API server was due.
-    Skipped,
+/// Whether nothing is left to wait for or to tidy up.
+fn is_at_rest(PassResult { seen, plan, .. }: &PassResult) -> bool {
+    let certificates = seen.observation.tls.as_ref().is_none_or(|tls| tls.fault.is_none() && tls.waits.is_none());
+    // A postponed step has its own delay.
+    matches!(plan.next, Decision::Steady | Decision::Wait(Waiting::StepRefused { .. }))
+        && certificates
+        && seen.unlabeled.is_empty()
+        && seen.prunable.is_empty()
 }
 
-/// Whether the pass read everything and took no step, and no certificate change is pending.
-fn is_steady(pass: &PassResult) -> bool {
-    let seen = &pass.seen.observation;
-    let certificates = seen.tls.as_ref().is_none_or(|report| report.fault.is_none() && report.waits.is_none());
-    matches!(pass.acted, Acted::Nothing) && seen.unread.is_empty() && certificates
+fn awaits_node(pass: &PassResult) -> Option<String> {
+    match &pass.plan.next {
+        Decision::Wait(Waiting::NodeUnschedulable { member, .. })
+        | Decision::Blocked(Blocked::NodeUnsuitable { member, .. }) => Some(member.clone()),
+        _ => None,
+    }
+}
+
+/// The time until the members are asked again.
+fn interval(pass: &PassResult) -> Duration {
+    match pass.plan.next {
+        Decision::Steady | Decision::Blocked(_) => STEADY,
+        Decision::Wait(_) | Decision::Act(_) => MOVING,
+    }
 }
 
 fn error_policy(cluster: Arc<ConsistentCluster>, error: &kube::Error, context: Arc<Context>) -> Action {
@@ -229,22 +242,31 @@ fn error_policy(cluster: Arc<ConsistentCluster>, error: &kube::Error, context: A
 }
 
 impl Context {
-    /// Runs a pass on the watch cache. It changes and publishes nothing, because the cache may be outdated.
-    async fn check_cache(&self, cached: &ConsistentCluster) -> CacheCheck {
-        let started = Instant::now();
-        let intent = Intent::of(cached);
-        let identity = intent.identity();
-        if !self.note(&identity.uid, |known| known.may_use_cache(&intent, cached, started)) {
-            return CacheCheck::Skipped;
-        }
-        let pass = reconcile::check_cache(&self.platform, &self.members, &intent, cached.status.as_ref()).await;
-        let Some(pass) = pass.filter(|pass| is_up_to_date(&self.platform.cache, cached, &intent, pass)) else {
-            return CacheCheck::Outdated;
-        };
-        self.platform.certificates.note_in_use(identity, &pass.seen);
-        self.platform.users.note(&intent, &pass.seen);
-        self.metrics.observe(&intent, &pass, started.elapsed());
-        CacheCheck::Current(Action::requeue(self.pause(&identity.uid, &pass)))
+    fn previous_status(&self, cluster: &ConsistentCluster) -> Option<ConsistentClusterStatus> {
+        let mut previous = cluster.status.clone()?;
+        let remembered = || self.note(cluster.metadata.uid.as_ref()?, |known| known.awaited_voter.clone());
+        previous.awaited_voter = previous.awaited_voter.or_else(remembered);
+        Some(previous)
+    }
+
+    /// Passes what a pass has seen on to the other controllers and the metrics.
+    fn share(self: &Arc<Self>, cluster: &ConsistentCluster, intent: &Intent, pass: &PassResult, started: Instant) {
+        self.note(&intent.identity().uid, |known| {
+            known.awaited_voter.clone_from(&pass.status.awaited_voter);
+            let records = &pass.seen.observation.records;
+            known.retried_pods.retain(|member, _| records.iter().any(|r| r.name == *member && r.pod.is_none()));
+        });
+        self.platform.certificates.note_in_use(intent.identity(), &pass.seen);
+        self.platform.users.note(intent, &pass.seen);
+        self.metrics.observe(intent, pass, started.elapsed());
+        self.poll_for_handover(cluster, pass);
+    }
+
+    fn status_failed(&self, intent: &Intent, error: &kube::Error) -> Action {
+        let ClusterIdentity { namespace, name, uid, .. } = intent.identity();
+        self.metrics.error("StatusNotWritten");
+        tracing::warn!(cluster = format!("{namespace}/{name}"), "the status was not written: {error}");
+        Action::requeue(self.backoff(uid))
     }
 
     /// Restarts the background task that polls a replica until its source is demoted. As soon as the replica can be
@@ -255,7 +277,7 @@ impl Context {
             let (context, uid, object) = (self.clone(), uid.clone(), ObjectRef::from_obj(cluster));
             poll.spawn(async move {
                 handover::arrival(channel).await;
-                context.note(&uid, |known| known.steady = None);
+                context.note(&uid, |known| known.cached = None);
                 // The receiver is gone only while the operator shuts down.
                 let _ = context.triggers.unbounded_send(object);
             });
@@ -274,7 +296,6 @@ impl Context {
     async fn step_back(&self, cluster: &ConsistentCluster, other: &str) {
         let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
         self.metrics.forget(&namespace, &name);
-        self.note(cluster.metadata.uid.as_deref().unwrap_or_default(), |known| known.steady = None);
         self.platform.users.forget(cluster.metadata.uid.as_deref().unwrap_or_default());
         let home = &self.platform.home;
         let text = format!(
@@ -300,7 +321,7 @@ impl Context {
         self.platform.users.forget(uid);
         self.platform.certificates.forget(uid);
         self.platform.neighbours.forget(uid);
-        self.platform.backoff.lock().expect("the lock is not poisoned").forget(uid);
+        self.platform.backoff().forget(uid);
     }
 
     /// Periodically drops the state of clusters whose deletion this operator did not see. That happens if the finalizer
@@ -327,60 +348,17 @@ impl Context {
             return self.backoff(uid);
         }
         self.note(uid, |known| known.refusals = 0);
-        match (&pass.acted, &pass.plan.next) {
-            (Acted::Done(_), _) => AFTER_STEP,
-            (_, Decision::Steady | Decision::Blocked(_)) => STEADY,
-            (_, Decision::Wait(_) | Decision::Act(_)) => MOVING,
-        }
+        if let Acted::Done(_) = pass.acted { AFTER_STEP } else { interval(pass) }
     }
 
     /// Exponential backoff with jitter, so that a recovering API server does not get all retries at once.
     fn backoff(&self, uid: &str) -> Duration {
         let count = self.note(uid, |known| {
-            // After a failure, the next pass reads from the API server instead of the cache.
-            known.steady = None;
             known.refusals = known.refusals.saturating_add(1);
             known.refusals
         });
         let full = BACKOFF_FIRST.saturating_mul(1 << (count - 1).min(8)).min(BACKOFF_MAX);
         let spread = names::seed(&format!("{uid}/{count}")) % 500;
         full.mul_f64(0.75 + f64::from(u32::try_from(spread).unwrap_or(0)) / 1_000.0)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_api::ConsistentClusterSpec;
-
-    use super::*;
-
-    #[test]
-    fn the_cache_is_used_until_it_expires_or_the_resource_changes() {
-        let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
-        cluster.metadata.generation = Some(7);
-        let now = Instant::now();
-        let known = |steady| ClusterMemory { steady, ..ClusterMemory::default() };
-        let after = |known: &ClusterMemory, cluster: &ConsistentCluster, pause: Duration| {
-            known.may_use_cache(&Intent::of(cluster), cluster, now + pause)
-        };
-        assert!(
-            !after(&known(None), &cluster, Duration::ZERO),
-            "the cache must not be used before the first read from the API server"
-        );
-        let steady = known(Some(LastSteady { at: now, requested: RequestedState::of(&cluster) }));
-        assert!(after(&steady, &cluster, LIVE_EVERY / 2));
-        assert!(!after(&steady, &cluster, LIVE_EVERY));
-        let mut newer = cluster.clone();
-        newer.metadata.generation = Some(8);
-        assert!(!after(&steady, &newer, Duration::ZERO), "the spec was edited");
-        let mut asked = cluster.clone();
-        asked.annotations_mut().insert("quorate.dev/restart".to_owned(), "all".to_owned());
-        assert!(!after(&steady, &asked, Duration::ZERO), "an annotation has changed");
-        let since = k8s_openapi::jiff::Timestamp::UNIX_EPOCH;
-        cluster.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(since));
-        assert!(
-            !after(&steady, &cluster, Duration::ZERO),
-            "the cache must not be used while the cluster is being deleted"
-        );
     }
 }

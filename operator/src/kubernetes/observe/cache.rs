@@ -1,11 +1,9 @@
-//! A watch-based cache of the objects of all clusters. It is used to report status, never to decide on a change.
-//!
-//! The cache may be stale, so it is used only to confirm that a cluster's state is unchanged. If the cache suggests a
-//! step or a status change, that result is recomputed from a direct read of the API server. Every cluster is also read
-//! directly at regular intervals.
+//! A watch-based cache of the objects of all clusters. It may be stale, so it only tells whether a cluster must be read
+//! again, and no step is decided on it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::FutureExt;
@@ -17,7 +15,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::core::DeserializeGuard;
+use kube::core::{DeserializeGuard, Selector, SelectorExt};
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::utils::Backoff;
 use kube::runtime::{WatchStreamExt, reflector, watcher};
@@ -25,7 +23,7 @@ use kube::{Api, Client, Resource, ResourceExt};
 use quorate_api::{ConsistentCluster, ConsistentRecovery, names};
 use quorate_plan::ClusterIdentity;
 
-use super::{Objects, leader_endpoint};
+use super::{Objects, is_controlled_by, leader_endpoint};
 use crate::args::RunArgs;
 use crate::kubernetes::act::orphans;
 use crate::kubernetes::render::objects::{LABEL_SLICE_MANAGED_BY, LeaderEndpoint, SLICE_MANAGED_BY};
@@ -51,6 +49,7 @@ pub(crate) struct Cache {
     policies: Store<NetworkPolicy>,
     slices: Store<EndpointSlice>,
     recoveries: Store<ConsistentRecovery>,
+    failures: Arc<AtomicU64>,
 }
 
 /// The watch streams that feed a `Cache`. They must be polled to keep it current.
@@ -66,35 +65,40 @@ pub(crate) struct Watches {
     pub recoveries: Touched<ConsistentRecovery>,
 }
 
-/// Retries a failed watch at a fixed interval.
-struct FixedBackoff;
+/// kube's growing and randomized delays between the retries of a watch, shortened to at most 10 s.
+#[derive(Default)]
+struct WatchBackoff(watcher::DefaultBackoff);
 
-impl Iterator for FixedBackoff {
+impl Iterator for WatchBackoff {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        Some(Duration::from_secs(2))
+        Some(self.0.next()? / 6)
     }
 }
 
-impl Backoff for FixedBackoff {
-    fn reset(&mut self) {}
+impl Backoff for WatchBackoff {
+    fn reset(&mut self) {
+        self.0.reset();
+    }
 }
 
 pub(crate) fn watch(client: &Client, args: &RunArgs) -> (Cache, Watches) {
     let ours = watcher::Config::default().labels(&format!("{}={}", names::LABEL_MANAGED_BY, names::MANAGED_BY));
+    let failures = Arc::default();
     let (clusters, of_clusters) = custom(client, args);
-    let (sets, of_sets) = reflected(scoped(client, args), ours.clone(), slim_set);
-    let (pods, of_pods) = reflected(scoped(client, args), ours.clone(), slim_pod);
-    let (services, of_services) = reflected(scoped(client, args), ours.clone(), slim_service);
-    let (claims, of_claims) = reflected(scoped(client, args), ours.clone(), slim_claim);
-    let (budgets, of_budgets) =
-        reflected(scoped(client, args), ours.clone(), |budget: &mut PodDisruptionBudget| budget.status = None);
-    let (policies, of_policies) = reflected(scoped(client, args), ours, |_| ());
+    let (sets, of_sets) = reflected(scoped(client, args), &failures, ours.clone(), slim_set);
+    let (pods, of_pods) = reflected(scoped(client, args), &failures, ours.clone(), slim_pod);
+    let (services, of_services) = reflected(scoped(client, args), &failures, ours.clone(), slim_service);
+    let (claims, of_claims) = reflected(scoped(client, args), &failures, ours.clone(), slim_claim);
+    // The budgets of others can select the members too.
+    let (budgets, of_budgets) = reflected(scoped(client, args), &failures, watcher::Config::default(), slim_budget);
+    let (policies, of_policies) = reflected(scoped(client, args), &failures, ours, |_| ());
     // Select EndpointSlices by their managed-by label. The usual labels would also match the slices that Kubernetes
     // creates, because those slices inherit the labels of the operator's Services.
     let of_leaders = format!("{LABEL_SLICE_MANAGED_BY}={SLICE_MANAGED_BY}");
-    let (slices, of_slices) = reflected(scoped(client, args), watcher::Config::default().labels(&of_leaders), |_| ());
+    let (slices, of_slices) =
+        reflected(scoped(client, args), &failures, watcher::Config::default().labels(&of_leaders), |_| ());
     let (recoveries, of_recoveries) = custom(client, args);
     let watches = Watches {
         clusters: (clusters.clone(), of_clusters),
@@ -107,7 +111,7 @@ pub(crate) fn watch(client: &Client, args: &RunArgs) -> (Cache, Watches) {
         slices: of_slices,
         recoveries: of_recoveries,
     };
-    (Cache { clusters, sets, pods, services, claims, budgets, policies, slices, recoveries }, watches)
+    (Cache { clusters, sets, pods, services, claims, budgets, policies, slices, recoveries, failures }, watches)
 }
 
 /// Watches a custom resource. While its CRD is not installed, the stream yields nothing and the store is not ready.
@@ -133,18 +137,27 @@ where
 
 /// Watches all objects of one kind and caches them in a store. `slim` drops unused fields to save memory, since each
 /// cluster has about ten objects.
-pub(crate) fn reflected<K>(api: Api<K>, config: watcher::Config, slim: fn(&mut K)) -> (Store<K>, Touched<K>)
+fn reflected<K>(
+    api: Api<K>,
+    failures: &Arc<AtomicU64>,
+    config: watcher::Config,
+    slim: fn(&mut K),
+) -> (Store<K>, Touched<K>)
 where
     K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + Sync + 'static,
 {
-    kept(watched(api, config), slim)
+    let failures = failures.clone();
+    let count = move |event: &watcher::Result<_>| {
+        failures.fetch_add(event.is_err().into(), Ordering::Relaxed);
+    };
+    kept(watched(api, config).inspect(count), slim)
 }
 
 fn watched<K>(api: Api<K>, config: watcher::Config) -> impl Stream<Item = watcher::Result<watcher::Event<K>>> + Send
 where
     K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + 'static,
 {
-    watcher(api, config.timeout(WATCH_SECONDS)).backoff(FixedBackoff)
+    watcher(api, config.timeout(WATCH_SECONDS)).backoff(WatchBackoff::default())
 }
 
 /// Skips objects that cannot be deserialized, such as those of a newer CRD, so that they do not block the others.
@@ -210,7 +223,6 @@ where
 }
 
 fn slim_set(set: &mut StatefulSet) {
-    set.status = None;
     if let Some(spec) = &mut set.spec {
         spec.template.spec = None;
         spec.volume_claim_templates = None;
@@ -224,6 +236,8 @@ fn slim_pod(pod: &mut Pod) {
     pod.spec = Some(PodSpec {
         node_name: spec.node_name,
         tolerations: spec.tolerations,
+        priority: spec.priority,
+        priority_class_name: spec.priority_class_name,
         init_containers: spec.init_containers.map(|all| all.into_iter().map(image).collect()),
         containers: spec.containers.into_iter().map(image).collect(),
         ..PodSpec::default()
@@ -235,6 +249,11 @@ fn slim_claim(claim: &mut PersistentVolumeClaim) {
     claim.status = Some(PersistentVolumeClaimStatus { capacity, conditions, ..PersistentVolumeClaimStatus::default() });
 }
 
+fn slim_budget(budget: &mut PodDisruptionBudget) {
+    budget.metadata.annotations = None;
+    budget.status.iter_mut().for_each(|status| status.conditions = None);
+}
+
 fn slim_service(service: &mut Service) {
     (service.spec, service.status) = (None, None);
 }
@@ -242,7 +261,7 @@ fn slim_service(service: &mut Service) {
 impl Cache {
     /// Returns the objects of a cluster, or `None` until every watch has completed its initial list.
     pub fn objects(&self, identity: &ClusterIdentity) -> Option<Objects> {
-        let Cache { clusters, sets, pods, services, claims, budgets, policies, slices, recoveries } = self;
+        let Cache { clusters, sets, pods, services, claims, budgets, policies, slices, recoveries, .. } = self;
         let is_known = is_ready(sets) && is_ready(pods) && is_ready(services) && is_ready(claims);
         if !(is_known && is_ready(clusters) && is_ready(budgets) && is_ready(policies) && is_ready(slices)) {
             return None;
@@ -255,13 +274,36 @@ impl Cache {
             sets: all(sets, identity),
             pods: all(pods, identity),
             claims: all(claims, identity),
-            // Events are not watched. If a pod is missing, the operator reads directly from the API server, and that
-            // read includes the Events.
             refusals: HashMap::new(),
             namespace_ends: false,
             recoveries: recoveries.state_filter(|request| request.namespace().as_ref() == Some(&identity.namespace)),
             ca: None,
         })
+    }
+
+    /// Returns the value of `SharedObjects::other_budgets`.
+    pub fn other_budgets(&self, identity: &ClusterIdentity) -> BTreeMap<String, i32> {
+        let others = self.budgets.state_filter(|budget| {
+            budget.metadata.namespace.as_ref() == Some(&identity.namespace)
+                && !is_controlled_by(&budget.metadata, &identity.uid)
+        });
+        let selecting = |pod: Arc<Pod>| {
+            BTreeMap::from_iter(others.iter().filter_map(|budget| {
+                let selector = Selector::try_from(budget.spec.as_ref()?.selector.clone()?).ok()?;
+                let allowed = budget.status.as_ref()?.disruptions_allowed;
+                selector.matches(pod.labels()).then(|| (budget.name_any(), allowed))
+            }))
+        };
+        let members =
+            all(&self.pods, identity).into_iter().filter(|pod| pod.labels().contains_key(names::LABEL_MEMBER));
+        let severity =
+            |found: &BTreeMap<String, i32>| (found.len(), found.values().any(|allowed| *allowed == 0), found.clone());
+        members.map(selecting).max_by_key(severity).unwrap_or_default()
+    }
+
+    /// How often a watch of an owned object has failed.
+    pub fn failure_count(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
     }
 
     /// Returns the EndpointSlices of the leader Service.

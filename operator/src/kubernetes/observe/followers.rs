@@ -40,6 +40,17 @@ pub(super) async fn read(client: &Client, pods: &[Arc<Pod>], can_reach_pods: boo
     followers
 }
 
+/// Queries either the pending pods or the others again. Only a pending pod can cost a request to the API server.
+pub(super) async fn refresh(client: &Client, pods: &[Arc<Pod>], known: &mut [FollowerPod], are_pending: bool) {
+    let is_pending = |pod: &Pod| pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"));
+    let chosen = Vec::from_iter(pods.iter().filter(|pod| is_pending(pod) == are_pending).cloned());
+    for follower in read(client, &chosen, true).await {
+        if let Some(known) = known.iter_mut().find(|known| known.uid == follower.uid) {
+            *known = follower;
+        }
+    }
+}
+
 async fn report(client: &Client, pod: &Pod) -> Result<FollowerResponse, String> {
     let error = match request(pod, "/status").await {
         Ok(report) => return Ok(report),

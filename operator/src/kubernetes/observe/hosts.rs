@@ -37,7 +37,7 @@ impl HostReader<'_> {
         join_all(self.objects.sets.iter().map(|set| self.host(set))).await.into_iter().flatten().collect()
     }
 
-    async fn host(&self, set: &StatefulSet) -> Option<(String, MemberHost)> {
+    pub async fn host(&self, set: &StatefulSet) -> Option<(String, MemberHost)> {
         let member = set.name_any();
         let pod = self.objects.pods.iter().find(|pod| pod.name_any() == names::pod(&member)).map(|pod| &**pod);
         let claim = self.objects.claims.iter().find(|claim| claim.name_any() == names::volume(&member));
@@ -94,16 +94,33 @@ impl HostReader<'_> {
         if wanted.fits_in(granted(pod)) || !wanted.fits_in(allocatable) || !knows_priority || self.matches_spec() {
             return Vec::new();
         }
-        let params = ListParams::default().fields(&format!("spec.nodeName={node}")).match_any();
-        let pods =
-            timed(Api::<Pod>::all(self.client.clone()).list(&params)).await.map(|list| list.items).unwrap_or_default();
-        let priority = spec.and_then(|spec| spec.priority).unwrap_or(0);
-        let stays = |other: &Pod| {
-            other.metadata.deletion_timestamp.is_none()
-                && other.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0) >= priority
-        };
-        pods.into_iter().filter(stays).collect()
+        staying_pods(self.client, node, spec.and_then(|spec| spec.priority).unwrap_or(0)).await
     }
+}
+
+/// Returns the pods on a node that a pod of this priority could not preempt.
+async fn staying_pods(client: &Client, node: &str, priority: i32) -> Vec<Pod> {
+    let params = ListParams::default().fields(&format!("spec.nodeName={node}")).match_any();
+    let pods = timed(Api::<Pod>::all(client.clone()).list(&params)).await.map(|list| list.items).unwrap_or_default();
+    let stays = |other: &Pod| {
+        other.metadata.deletion_timestamp.is_none()
+            && other.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0) >= priority
+    };
+    pods.into_iter().filter(stays).collect()
+}
+
+/// Returns what the node of the pod `old` has left for the pod `new` in its place.
+pub(crate) async fn capacity_beside_others(
+    client: &Client,
+    nodes: &NodeCache,
+    old: &Pod,
+    new: &Pod,
+) -> Option<ComputeAmounts> {
+    let node = old.spec.as_ref()?.node_name.as_ref()?;
+    let allocatable = nodes.node(client, node, Instant::now(), KEPT).await?.allocatable?;
+    let mut others = staying_pods(client, node, new.spec.as_ref()?.priority.unwrap_or(0)).await;
+    others.retain(|other| other.metadata.uid != old.metadata.uid);
+    Some(capacity(allocatable, None, &others))
 }
 
 fn granted(pod: Option<&Pod>) -> ComputeAmounts {

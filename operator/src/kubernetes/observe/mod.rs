@@ -1,18 +1,17 @@
-//! Reads one cluster's objects, either live or from the watch cache. The cache may lag, so it is used only for the
-//! status and never for a step.
+//! Reads one cluster's objects from the API server.
 //!
 //! Objects are listed by the cluster's name, and then matched to the cluster by UID and by lineage. The lineage is the
 //! UID of the ConsistentCluster that first created the cluster. Objects of other lineages appear only in the inventory
 //! that is used for adoption and recovery.
 
 pub(super) mod cache;
-pub(super) mod drift;
 mod followers;
-mod hosts;
+pub(super) mod hosts;
 pub(super) mod inventory;
 mod nodes;
 pub(super) mod participants;
 mod pod_events;
+pub(super) mod remembered;
 pub(super) mod resize;
 mod unlabeled;
 mod volume_task;
@@ -40,10 +39,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::client::request::timed;
+use super::drift::managed;
 use super::render::objects::{ADMIN_PORT, LeaderEndpoint};
 use super::render::{network, objects, pod};
-use crate::platform::{ObservedCluster, PrunableVolume, RenamedRevision, TerminatingPod};
-use cache::Cache;
+use crate::platform::{LiveObjects, ObservedCluster, PrunableVolume, RenamedRevision, TerminatingPod};
 use hosts::HostReader;
 pub use nodes::NodeCache;
 
@@ -125,24 +124,6 @@ pub async fn observe(client: &Client, nodes: &NodeCache, intent: &Intent, home: 
     seen.observation.followers.pods = followers;
     seen.observation.unread = unread;
     seen
-}
-
-/// Reads the objects from the watch cache. None until the cache is complete.
-pub(super) async fn observe_cached(
-    cache: &Cache,
-    client: &Client,
-    nodes: &NodeCache,
-    intent: &Intent,
-    home: Option<&str>,
-) -> Option<ObservedCluster> {
-    let identity = intent.identity();
-    let objects = cache.objects(identity)?;
-    let hosts = HostReader { client, nodes, objects: &objects, live: None }.read().await;
-    let followers = followers::read(client, &objects.pods, home.is_some()).await;
-    let mut seen = read(objects, &hosts::zones(&hosts), identity, home);
-    seen.observation.hosts = hosts;
-    seen.observation.followers.pods = followers;
-    Some(seen)
 }
 
 /// Reads the cluster's objects from the API server. Errors from reading objects that all members share are added to
@@ -230,10 +211,8 @@ pub(super) fn read(
     let Objects { cluster, mut services, budget, policy, sets, pods, claims, refusals, namespace_ends, .. } = objects;
     services.retain(|service| !is_of_other_lineage(&service.metadata, identity));
     seen.observation.objects.namespace_ends = namespace_ends;
-    // An object that was edited externally is treated as missing, even if its hash annotation is current.
-    let budget = own(budget, identity)
-        .filter(|budget| drift::is_ours(&budget.metadata, drift::BUDGET) && is_listed(&budget.metadata, identity));
-    let policy = own(policy, identity).filter(|policy| drift::is_ours(&policy.metadata, drift::POLICY));
+    let budget = own(budget, identity).filter(|budget| is_listed(&budget.metadata, identity));
+    let policy = own(policy, identity);
     let cluster = cluster.filter(|c| c.metadata.uid.as_deref() == Some(&identity.uid));
     let finalizers = cluster.iter().flat_map(|c| c.metadata.finalizers.iter().flatten());
     if finalizers.into_iter().any(|f| f == names::FINALIZER_CLUSTER) {
@@ -241,7 +220,7 @@ pub(super) fn read(
     }
     for set in sets.iter().filter(|s| is_of_incarnation(&s.metadata, identity)) {
         let uid = set.metadata.uid.as_deref().unwrap_or_default();
-        let pod = pods.iter().find(|p| is_controlled_by(&p.metadata, uid));
+        let pod = pod_of(set, &pods);
         let observed = |p: &core::Pod| Pod { is_restart_asked: is_restart_asked(set, p), ..observed_pod(p, zones) };
         let mut record = member_record(set, pod.map(|p| observed(p)));
         let by_scheduler = || pod.and_then(|p| unplaced(p)?.message.clone());
@@ -260,12 +239,21 @@ pub(super) fn read(
     objects.enforces_limits = true;
     objects.home = home.map(str::to_owned).or_else(|| network::home(policy.as_deref()?)).unwrap_or_default();
     objects.policy_hash = policy
+        .as_ref()
         .filter(|p| is_listed(&p.metadata, identity))
         .and_then(|p| annotation(&p.metadata, names::ANNOTATION_OBJECTS_HASH).map(str::to_owned));
     seen.prunable = claims.iter().filter_map(|c| prunable(&c.metadata)).collect();
     seen.observation.volumes =
         claims.iter().filter(|c| is_of_incarnation(&c.metadata, identity)).filter_map(|c| volume(c)).collect();
+    seen.live = LiveObjects { sets, pods, claims, services, budget, policy };
     seen
+}
+
+/// Returns the member's pod. Another pod of a StatefulSet that was scaled by hand counts only in its absence, because
+/// that pod may then run the member.
+fn pod_of<'a>(set: &StatefulSet, pods: &'a [Arc<core::Pod>]) -> Option<&'a Arc<core::Pod>> {
+    let uid = set.metadata.uid.as_deref()?;
+    pods.iter().filter(|pod| is_controlled_by(&pod.metadata, uid)).min_by_key(|pod| &pod.metadata.name)
 }
 
 fn unreadable<T: Default>(unread: &mut Vec<String>, what: &str, error: &kube::Error) -> T {
@@ -315,13 +303,8 @@ fn shared_objects(
         services.iter().find(|s| s.metadata.name.as_deref() == Some(name) && is_controlled_by(&s.metadata, owner))
     };
     let cluster = &identity.name;
-    // An externally edited Service is applied again, but its annotations are still read.
-    let as_applied = |service: &&Arc<Service>| {
-        let is_leaders = service.metadata.name.as_ref() == Some(&names::leader_service(cluster));
-        drift::is_ours(&service.metadata, if is_leaders { drift::LEADER_SERVICE } else { drift::SERVICE })
-            && drift::service_repair(service, identity).is_none()
-            && is_listed(&service.metadata, identity)
-    };
+    // A Service that has lost its labels is applied again, but its annotations are still read.
+    let as_applied = |service: &&Arc<Service>| is_listed(&service.metadata, identity);
     let peer = own(&names::peer_service(cluster), &identity.uid);
     let shared = [
         peer,
@@ -422,7 +405,7 @@ pub fn member_record(set: &StatefulSet, pod: Option<Pod>) -> MemberRecord {
         },
         // A template that was edited externally gets no hash, so that it is rendered again.
         template_hash: text(names::ANNOTATION_TEMPLATE_HASH)
-            .filter(|_| !drift::is_touched(meta, drift::TEMPLATE))
+            .filter(|_| !managed::is_touched(meta, managed::TEMPLATE))
             .unwrap_or_default()
             .to_owned(),
         running: if replicas == 0 { Running::Stopped } else { Running::Started },
@@ -468,6 +451,7 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
         readiness: if is_ready(pod) { PodReadiness::Ready } else { PodReadiness::NotReady },
         termination: termination(meta),
         ends_ms: meta.deletion_timestamp.as_ref().map(|at| millis(Some(at))),
+        finalizer: meta.finalizers.iter().flatten().next().cloned(),
         waiting_reason: waiting_reason(pod),
         has_started: member.is_some_and(|c| c.started == Some(true)),
         restarts: member.map_or(0, |c| u32::try_from(c.restart_count).unwrap_or_default()),
@@ -480,7 +464,7 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
             .unwrap_or_default()
             .to_owned(),
         resizable: resize::state(pod),
-        image: spec.and_then(member_image).unwrap_or_default(),
+        image: spec.and_then(|spec| pod::member_in(spec)?.image.clone()).unwrap_or_default(),
         zone: node.as_ref().and_then(|n| zones.get(n).cloned()),
         node,
         scheduled_ms: scheduled_ms(pod),
@@ -553,11 +537,6 @@ const INITIALIZING: &str = "PodInitializing";
 /// Returns the status of the member's container, ignoring injected sidecars.
 pub(super) fn member_container(pod: &core::Pod) -> Option<&core::ContainerStatus> {
     pod.status.as_ref()?.container_statuses.iter().flatten().find(|c| c.name == pod::CONTAINER)
-}
-
-/// Returns the image of the member's container, which is found by name because an injected container may come first.
-fn member_image(spec: &core::PodSpec) -> Option<String> {
-    spec.containers.iter().find(|c| c.name == pod::CONTAINER)?.image.clone()
 }
 
 /// The reason for the member's last exit.
@@ -737,33 +716,6 @@ mod tests {
         let seen = super::read(objects, &BTreeMap::new(), &testing::identity(), None);
         let explanation = quorate_plan::view::ClusterView::why_down(&seen.observation.records[0]);
         assert_eq!(explanation, format!("Unschedulable: {words}"));
-    }
-
-    #[test]
-    fn service_with_an_edited_selector_is_reapplied_and_its_annotations_are_used() {
-        let mut cluster = testing::cluster();
-        cluster.defaults = Defaults::V3;
-        let read = |edited: &str, fields: serde_json::Value| {
-            let mut services = objects::services(&cluster, "h");
-            for service in services.iter_mut().filter(|s| s.metadata.name.as_deref() == Some(edited)) {
-                let applied = serde_json::json!([{
-                    "manager": "quorate-operator", "operation": "Apply", "fieldsV1": {"f:spec": fields},
-                }]);
-                service.metadata.managed_fields = serde_json::from_value(applied).expect("managed fields");
-                let annotations = service.metadata.annotations.get_or_insert_default();
-                annotations.insert(names::ANNOTATION_BOOTSTRAPPED.to_owned(), "c1".to_owned());
-            }
-            let mut seen = ObservedCluster::default();
-            shared_objects(&services.map(Arc::new), None, None, &cluster.identity, &mut seen);
-            let objects = seen.observation.objects;
-            (objects.applied_hash.is_some(), objects.defaults, objects.bootstrapped)
-        };
-        let (ports, founded) = (serde_json::json!({"f:ports": {}}), Some(Defaults::V3));
-        let whole = serde_json::json!({"f:ports": {}, "f:selector": {}});
-        assert_eq!(read("orders-peer", whole), (true, founded, Some(ClusterId(0xc1))));
-        assert_eq!(read("orders-peer", ports.clone()), (false, founded, Some(ClusterId(0xc1))));
-        assert_eq!(read("orders", ports.clone()), (false, founded, None));
-        assert_eq!(read("orders-leader", ports), (true, founded, None), "the Service has no selector");
     }
 
     #[test]

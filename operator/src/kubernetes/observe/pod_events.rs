@@ -12,7 +12,7 @@ use kube::api::ListParams;
 use kube::{Api, Client};
 use quorate_plan::ClusterIdentity;
 
-use super::is_controlled_by;
+use super::pod_of;
 use crate::kubernetes::client::request::{MANAGER, timed};
 
 /// Maximum number of Events read per object. Kubernetes aggregates repeated Events, so this is enough.
@@ -32,7 +32,7 @@ pub(crate) async fn read(
     let api = Api::<Event>::namespaced(client.clone(), &identity.namespace);
     let asked = sets.iter().map(async |set| {
         let uid = set.metadata.uid.as_ref()?;
-        let pod = pods.iter().find(|pod| is_controlled_by(&pod.metadata, uid));
+        let pod = pod_of(set, pods);
         let subject = match pod {
             None => Some(uid).filter(|_| wants_pod(set))?,
             Some(pod) => pod.metadata.uid.as_ref().filter(|_| is_held_up(pod))?,

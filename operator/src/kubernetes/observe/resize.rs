@@ -12,7 +12,7 @@ use quorate_plan::{Resizable, worker_threads_at};
 use serde_json::json;
 
 use super::{annotation, member_container};
-use crate::kubernetes::render::pod::CONTAINER;
+use crate::kubernetes::render::pod::member_in;
 
 /// The CPU and memory of the member's container.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl ContainerSize {
 
     /// The size in the pod's spec.
     pub fn desired(pod: &Pod) -> ContainerSize {
-        let member = pod.spec.iter().flat_map(|spec| &spec.containers).find(|container| container.name == CONTAINER);
+        let member = pod.spec.as_ref().and_then(member_in);
         ContainerSize::of(member.and_then(|member| member.resources.as_ref()))
     }
 
@@ -131,6 +131,7 @@ mod tests {
     use kube::ResourceExt;
 
     use super::*;
+    use crate::kubernetes::render::pod::CONTAINER;
 
     /// Returns a pod with 1Gi that the operator has resized to `memory`.
     fn resized(memory: &str, reason: &str, message: &str) -> Pod {

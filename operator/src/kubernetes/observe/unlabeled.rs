@@ -38,11 +38,11 @@ pub(super) async fn find(
     }
     let mut restored = Vec::new();
     for set in objects.sets.iter_mut().filter(|set| is_controlled_by(&set.metadata, &identity.uid)) {
-        let (member, labels) = (set.name_any(), template_labels(set));
+        let (member, labels) = (set.name_any(), own_labels(set, identity, &objects.claims));
         restored.extend(restore(LabeledKind::StatefulSet, set, &labels));
         let is_own = |claim: &PersistentVolumeClaim| is_claim_of(claim, set);
         if let Some(claim) = add(client, identity, &mut objects.claims, &names::volume(&member), is_own).await? {
-            restored.extend(restore_claim(claim, set));
+            restored.extend(restore_claim(claim, set, labels.clone()));
         }
         // The operator itself removes a label from a terminating pod.
         let is_own = |pod: &Pod| pod.metadata.deletion_timestamp.is_none() && may_belong_to(&pod.metadata, set);
@@ -81,8 +81,20 @@ where
     Ok(listed.iter_mut().find(|object| object.name_any() == name && belongs(object)))
 }
 
-fn template_labels(set: &StatefulSet) -> BTreeMap<String, String> {
-    set.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref()?.labels.clone()).unwrap_or_default()
+/// Returns the labels of the template, corrected where an edit could have changed them.
+fn own_labels(
+    set: &StatefulSet,
+    identity: &ClusterIdentity,
+    claims: &[Arc<PersistentVolumeClaim>],
+) -> BTreeMap<String, String> {
+    let template = set.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
+    let mut labels = template.and_then(|meta| meta.labels.clone()).unwrap_or_default();
+    labels.insert(LABEL_CLUSTER.to_owned(), identity.name.clone());
+    let claim = claims.iter().find(|claim| claim.name_any() == names::volume(&set.name_any()));
+    let agreed = claim.and_then(|claim| claim.labels().get(LABEL_INCARNATION));
+    let agreed = agreed.filter(|of_claim| set.labels().get(LABEL_INCARNATION) == Some(of_claim));
+    labels.extend(agreed.map(|incarnation| (LABEL_INCARNATION.to_owned(), incarnation.clone())));
+    labels
 }
 
 /// Whether neither a controller nor a label assigns the object to something other than this member.
@@ -109,8 +121,11 @@ fn is_claim_of(claim: &PersistentVolumeClaim, set: &StatefulSet) -> bool {
 }
 
 /// Also restores the annotation that assigns the claim to its member. The member itself verifies the data on it.
-fn restore_claim(claim: &mut Arc<PersistentVolumeClaim>, set: &StatefulSet) -> Option<RestoredLabels> {
-    let mut labels = template_labels(set);
+fn restore_claim(
+    claim: &mut Arc<PersistentVolumeClaim>,
+    set: &StatefulSet,
+    mut labels: BTreeMap<String, String>,
+) -> Option<RestoredLabels> {
     labels.retain(|key, _| IDENTIFYING.contains(&key.as_str()));
     let restored = restore(LabeledKind::Claim, claim, &labels);
     if claim.annotations().contains_key(names::ANNOTATION_RECORD_UID) {

@@ -191,6 +191,14 @@ pub struct RecordFacts<'a> {
     pub succeeds: Option<&'a Predecessor>,
 }
 
+/// The value of `names::ANNOTATION_START`.
+pub(crate) fn start_annotation(start: StartAs) -> &'static str {
+    match start {
+        StartAs::Seed => "seed",
+        StartAs::Member => "member",
+    }
+}
+
 /// Renders a new member's StatefulSet, with zero replicas.
 pub fn stateful_set(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> StatefulSet {
     let identity = &cluster.identity;
@@ -454,16 +462,23 @@ pub fn is_up_to_date(now: &[impl Borrow<EndpointSlice>], wanted: &EndpointSlice)
     }
 }
 
-/// Whether two slices have the same addresses, ports, Service and owner.
+/// Whether two slices have the same endpoints, ports, Service and owner.
 fn same_endpoints(a: &EndpointSlice, b: &EndpointSlice) -> bool {
     let target = |slice: &EndpointSlice| {
-        let ends = slice.endpoints.iter();
-        ends.map(|e| (e.addresses.clone(), e.target_ref.as_ref().and_then(|t| t.name.clone()))).collect::<Vec<_>>()
+        let of = |e: &Endpoint| (e.addresses.clone(), e.conditions.clone(), e.node_name.clone(), e.target_ref.clone());
+        Vec::from_iter(slice.endpoints.iter().map(of))
     };
-    let ports = |slice: &EndpointSlice| slice.ports.iter().flatten().map(|p| p.port).collect::<Vec<_>>();
-    let service = |slice: &EndpointSlice| slice.metadata.labels.as_ref()?.get("kubernetes.io/service-name").cloned();
-    let owner = |slice: &EndpointSlice| Some(slice.metadata.owner_references.as_ref()?.first()?.uid.clone());
-    target(a) == target(b) && ports(a) == ports(b) && service(a) == service(b) && owner(a) == owner(b)
+    let ports = |slice: &EndpointSlice| {
+        Vec::from_iter(slice.ports.iter().flatten().map(|p| (p.port, p.name.clone(), p.protocol.clone())))
+    };
+    let labels = |slice: &EndpointSlice| {
+        ["kubernetes.io/service-name", names::LABEL_CLUSTER]
+            .map(|key| slice.metadata.labels.as_ref()?.get(key).cloned())
+    };
+    let owner = |slice: &EndpointSlice| {
+        slice.metadata.owner_references.as_ref()?.first().map(|owner| (owner.uid.clone(), owner.controller))
+    };
+    target(a) == target(b) && ports(a) == ports(b) && labels(a) == labels(b) && owner(a) == owner(b)
 }
 
 /// Renders the PodDisruptionBudget. It sets `minAvailable` to an absolute number of voters.

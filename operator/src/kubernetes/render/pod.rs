@@ -32,9 +32,15 @@ const LAME_DUCK_SECONDS: i64 = 3;
 const STARTUP_TRIES: i32 = 28_800;
 const PROBE_SECONDS: i32 = 3;
 
-pub(crate) const CONTAINER: &str = "member";
+/// A member that is only slow still votes, so it must count for the disruption budget. Every release accepts this path.
+const READINESS_PATH: &str = "/readyz?exclude=not_slow";
+
+pub const CONTAINER: &str = "member";
+/// Makes kubectl choose the member's container if others are injected.
+const ANNOTATION_DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 
 pub(crate) const DATA: &str = "data";
+pub(crate) const DATA_PATH: &str = "/data";
 /// Volume names for the operator-issued certificates and for externally managed Secrets.
 const TLS: &str = "tls";
 const TLS_CLIENT: &str = "tls-client";
@@ -54,6 +60,9 @@ pub fn template(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> PodTempla
         annotations.insert(names::ANNOTATION_TLS.to_owned(), tls_modes(cluster));
     }
     let wanted = &cluster.pods.metadata;
+    if !wanted.annotations.contains_key(ANNOTATION_DEFAULT_CONTAINER) {
+        annotations.insert(ANNOTATION_DEFAULT_CONTAINER.to_owned(), CONTAINER.to_owned());
+    }
     PodTemplateSpec {
         metadata: Some(ObjectMeta {
             labels: Some(beside(&wanted.labels, member_labels(identity, facts.name, facts.is_voter))),
@@ -62,6 +71,11 @@ pub fn template(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> PodTempla
         }),
         spec: Some(pod_spec(cluster, facts)),
     }
+}
+
+/// Finds the member's container by its name, because an injected container may come first.
+pub(crate) fn member_in(spec: &PodSpec) -> Option<&Container> {
+    spec.containers.iter().find(|container| container.name == CONTAINER)
 }
 
 pub(crate) fn pod_spec(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> PodSpec {
@@ -171,7 +185,7 @@ fn volumes(cluster: &ValidatedCluster, record: &str) -> Vec<Volume> {
 }
 
 fn mounts(cluster: &ValidatedCluster, record: &str) -> Vec<VolumeMount> {
-    let data = VolumeMount { name: DATA.to_owned(), mount_path: "/data".to_owned(), ..VolumeMount::default() };
+    let data = VolumeMount { name: DATA.to_owned(), mount_path: DATA_PATH.to_owned(), ..VolumeMount::default() };
     let secret = |(name, _): (&str, String)| VolumeMount {
         name: name.to_owned(),
         mount_path: format!("/{name}"),
@@ -246,7 +260,7 @@ fn container(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Container {
         ports: Some(ports.into_iter().chain(metrics).collect()),
         startup_probe: Some(probe(probed, "/livez", STARTUP_TRIES)),
         liveness_probe: Some(probe(probed, "/livez", 10)),
-        readiness_probe: Some(probe(probed, "/readyz", 2)),
+        readiness_probe: Some(probe(probed, READINESS_PATH, 2)),
         lifecycle: Some(Lifecycle {
             pre_stop: Some(LifecycleHandler {
                 sleep: Some(SleepAction { seconds: LAME_DUCK_SECONDS }),
@@ -315,7 +329,7 @@ fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> 
     let mut arguments = vec![
         format!("--name={}", facts.name),
         // Use a subdirectory, because the root of a file system may contain entries such as lost+found.
-        format!("--data-dir=/data/{}", names::DATA_DIRECTORY),
+        format!("--data-dir={DATA_PATH}/{}", names::DATA_DIRECTORY),
         format!("--listen-client-urls={client_scheme}://0.0.0.0:{CLIENT_PORT}"),
         format!("--listen-peer-urls={peer_scheme}://0.0.0.0:{PEER_PORT}"),
         format!("--listen-admin-urls=http://0.0.0.0:{ADMIN_PORT}"),

@@ -24,14 +24,15 @@ use quorate_plan::{AuthenticationReport, ClusterKey, Intent, RefusedSpec, Valida
 use tonic::transport::Channel;
 
 use super::certificates::Lifetimes;
+use super::controller::pace::RECHECK_EVERY;
 use super::observe::cache;
 use crate::args::RunArgs;
 use crate::members::MemberClients;
 use crate::platform::{AdminTls, ObservedCluster};
 
 const TICK: Duration = Duration::from_secs(1);
-/// Secrets are not watched, so they are read at this interval. Failures are retried at the same interval.
-const RESYNC: Duration = Duration::from_secs(15);
+/// The delay after a failed pass.
+const RETRY: Duration = Duration::from_secs(15);
 
 /// The latest observation of a cluster by its reconcile loop. Any change to this observation triggers a reconciliation
 /// of the cluster's users.
@@ -130,10 +131,10 @@ pub(super) async fn run(client: Client, args: &RunArgs, lifetimes: Lifetimes, ta
         tokio::select! {
             _ = tick.tick() => {}
             Some(Ok(user)) = touched.next() => drop(locked(&targets.changed).insert(cluster_of(&user))),
-            Some((key, needs_resync)) = running.next() => {
+            Some((key, delay)) = running.next() => {
                 busy.remove(&key);
-                if needs_resync {
-                    due.entry(key).or_insert(Instant::now() + RESYNC);
+                if let Some(delay) = delay {
+                    due.entry(key).or_insert(Instant::now() + delay);
                 }
             }
         }
@@ -154,7 +155,7 @@ pub(super) async fn run(client: Client, args: &RunArgs, lifetimes: Lifetimes, ta
                 if let Err(problem) = &result {
                     tracing::warn!(cluster = %key, "cannot reconcile users: {problem:?}");
                 }
-                (key, has_users || result.is_err())
+                (key, if result.is_err() { Some(RETRY) } else { has_users.then_some(RECHECK_EVERY) })
             });
         }
     }

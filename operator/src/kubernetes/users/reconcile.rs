@@ -382,7 +382,8 @@ impl UserController {
         session.apply(session.catalog.admit(&user, &record.login), secret.password()).await?;
         secret.write().await?;
         if let Some(cause) = cause {
-            let note = format!("Secret {} now holds the credentials of {} ({cause:?})", user.secret_name, record.login);
+            let (secret, login, why) = (&user.secret_name, &record.login, cause.explanation());
+            let note = format!("Secret {secret} now holds the credentials of {login}, because {why}");
             self.event(&resource.object_ref(&()), EventType::Normal, "CredentialsIssued", note).await;
         }
         session.apply(session.catalog.retire(&user, &record), None).await?;

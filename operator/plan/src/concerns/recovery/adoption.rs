@@ -10,8 +10,8 @@ use crate::model::inventory::{ClaimProvenance, FoundClaim, NamespaceInventory, O
 use crate::model::member::{Deletion, StartAs};
 use crate::model::observation::Observation;
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
-use crate::model::step::ObjectStep;
 use crate::model::step::recovery::RecoveryStep;
+use crate::model::step::{ObjectStep, Step};
 use crate::pass::{Next, Pass, act};
 use crate::view::quorum;
 
@@ -30,6 +30,11 @@ pub(crate) fn adopt(pass: &mut Pass<'_>) -> Next {
         let mut ours = inventory.records.iter().filter(|found| found.group == group && found.deletion == Deletion::No);
         act(RecoveryStep::AdoptRecord(ours.find(|found| found.owner == ObjectOwner::Absent)?.record.clone()))
     });
+    if let Some(Decision::Act(Step::Object(ObjectStep::Recovery(RecoveryStep::SetIdentity(identity))))) = &decision {
+        pass.report.skips_restore = pass.cluster.restore.is_some()
+            && matches!(identity.origin, DataOrigin::Volumes | DataOrigin::Copies)
+            && forgotten_group(pass.cluster, inventory).is_none();
+    }
     let unused = inventory.surviving_claims().filter(|claim| claim.group != group).count();
     if decision.is_some() {
         pass.operate(Operation::Recover, None);

@@ -12,6 +12,7 @@ use std::fmt;
 
 use quorate_api::names;
 
+use super::drift::DriftedObject;
 use super::member::{ClusterId, ConfigId, MemberId, RecordRef, RetireReason, StartAs, VolumeRef};
 use super::replica::{FollowerTemplate, RoleChange};
 use recovery::RecoveryStep;
@@ -77,6 +78,8 @@ pub enum ObjectStep {
     ApplyObjects { hash: String, policy: Option<String>, unserved: Vec<String> },
     /// Makes each endpoint Service lead to the member at its position. An empty list deletes the Services.
     SetEndpoints { members: Vec<String> },
+    /// Restores the fields of an owned object, unless it has changed again since it was read.
+    RestoreObject(DriftedObject),
     /// Creates or changes the PodDisruptionBudget; `None` deletes it.
     SetBudget { min_available: Option<u32> },
     /// Durably records that the cluster has been bootstrapped, by annotating an object that the cluster owns.
@@ -160,6 +163,7 @@ pub enum StepName {
     AddFinalizer,
     ApplyObjects,
     SetEndpoints,
+    RestoreObject,
     SetBudget,
     RecordBootstrap,
     CreateMember,
@@ -208,6 +212,7 @@ impl StepName {
             StepName::Activate => "let the first member serve clients",
             StepName::AddFinalizer => "add the finalizer",
             StepName::ApplyObjects => "apply the Services and the NetworkPolicy",
+            StepName::RestoreObject => "restore the fields of an object that differ from the spec",
             StepName::SetEndpoints => "update the endpoint Services",
             StepName::ResizeMember => "resize a member in place",
             StepName::SetBudget => "update the PodDisruptionBudget",
@@ -361,6 +366,7 @@ impl ObjectStep {
             ObjectStep::AddFinalizer
             | ObjectStep::ApplyObjects { .. }
             | ObjectStep::SetEndpoints { .. }
+            | ObjectStep::RestoreObject(_)
             | ObjectStep::SetBudget { .. }
             | ObjectStep::RecordBootstrap { .. }
             | ObjectStep::CreateMember { .. }
@@ -376,6 +382,7 @@ impl ObjectStep {
         match self {
             ObjectStep::ApplyObjects { .. }
             | ObjectStep::SetEndpoints { .. }
+            | ObjectStep::RestoreObject(_)
             | ObjectStep::SetBudget { .. }
             | ObjectStep::CreateMember { .. }
             | ObjectStep::ApplyTemplate { .. }
@@ -424,6 +431,7 @@ impl ObjectStep {
             ObjectStep::AddFinalizer
             | ObjectStep::ApplyObjects { .. }
             | ObjectStep::SetEndpoints { .. }
+            | ObjectStep::RestoreObject(_)
             | ObjectStep::SetBudget { .. }
             | ObjectStep::RecordBootstrap { .. }
             | ObjectStep::Recovery(_)
@@ -438,6 +446,7 @@ impl ObjectStep {
             ObjectStep::AddFinalizer => StepName::AddFinalizer,
             ObjectStep::ApplyObjects { .. } => StepName::ApplyObjects,
             ObjectStep::SetEndpoints { .. } => StepName::SetEndpoints,
+            ObjectStep::RestoreObject(_) => StepName::RestoreObject,
             ObjectStep::ResizeMember { .. } => StepName::ResizeMember,
             ObjectStep::SetBudget { .. } => StepName::SetBudget,
             ObjectStep::RecordBootstrap { .. } => StepName::RecordBootstrap,

@@ -11,7 +11,7 @@ use quorate_plan::backup::BackupOutput;
 use quorate_plan::backup::archiver::{ArchiverPod, ArchiverReport, plan_archiver, report_archiver};
 use quorate_plan::backup::run::{BackupJob, backup_name, backup_status, start_refusal};
 use quorate_plan::backup::schedule::{ScheduleInput, check_backup, check_schedule, plan_schedule};
-use quorate_plan::backup::{BackupProblem, BackupSource};
+use quorate_plan::backup::{BackupProblem, BackupSource, backup_events};
 use serde_json::{Value, from_value, json};
 
 const START: &str = "2026-03-27T12:00:00Z";
@@ -334,5 +334,37 @@ fn errors_for_invalid_archive_and_history_durations_name_the_field() {
     ] {
         let problem = check_schedule(&ScheduleRig::new(fields).schedule, std::iter::empty()).unwrap_err();
         assert!(problem.message.starts_with(field), "{problem}");
+    }
+}
+
+/// Runs a pass, and returns the reasons of its warnings.
+fn warnings(rig: &mut ScheduleRig) -> Vec<String> {
+    let before = rig.schedule.status.clone().unwrap_or_default().conditions;
+    rig.starts_after(5);
+    let after = rig.schedule.status.clone().unwrap_or_default().conditions;
+    let events = backup_events(&before, &after).into_iter();
+    events.filter(|event| event.is_warning).map(|event| event.condition.reason.clone()).collect()
+}
+
+#[test]
+fn a_schedule_does_not_warn_of_a_cluster_that_is_starting() {
+    for (reason, expected) in [("Bootstrapping", None), ("Starting", None), ("NoLeader", Some("ClusterUnavailable"))] {
+        let writable = json!({"type": "Writable", "status": "False", "reason": reason, "message": "", "lastTransitionTime": START});
+        let cluster = json!({"metadata": {"name": "orders"}, "spec": {}, "status": {"conditions": [writable]}});
+        let mut rig = ScheduleRig::new(Value::Null);
+        rig.sources = BackupSource::of(&from_value(cluster).unwrap(), None).map(|source| vec![source]);
+        assert_eq!(warnings(&mut rig), Vec::from_iter(expected), "{reason}");
+    }
+}
+
+#[test]
+fn a_schedule_warns_once_that_its_folder_holds_the_data_of_another_cluster() {
+    let mut rig = ScheduleRig::started(verified());
+    assert_eq!(warnings(&mut rig).len(), 0);
+    let output = json!({"backup": {"verifiedAt": START}, "warnings": ["the folder holds another cluster's data"]});
+    for expected in [1, 0] {
+        assert!(rig.starts_after(DAY));
+        rig.observe(BackupJob::Succeeded(from_value(output.clone()).unwrap()));
+        assert_eq!(warnings(&mut rig).len(), expected);
     }
 }

@@ -190,6 +190,7 @@ impl Cluster {
                     last_exit: None,
                     out_of_reach: None,
                     is_restart_asked: false,
+                    finalizer: None,
                     template_hash: record.template_hash.clone(),
                     image,
                     node: None,
@@ -261,6 +262,7 @@ impl Cluster {
         let reports =
             reports.into_iter().map(|w| MemberReport { led_ms: if w.role == Role::Leader { led_ms } else { 0 }, ..w });
         Observation {
+            drift: quorate_plan::ObservedDrift::default(),
             authentication: None,
             unread: Vec::new(),
             findings: Vec::new(),
@@ -476,6 +478,7 @@ impl Cluster {
             }
             ObjectStep::AdoptVolume { .. }
             | ObjectStep::SetEndpoints { .. }
+            | ObjectStep::RestoreObject(_)
             | ObjectStep::ResizeMember { .. }
             | ObjectStep::CreateFollower(_)
             | ObjectStep::DeleteFollower { .. }

@@ -63,6 +63,7 @@ pub fn run(text: &str) -> String {
                 let is_wanted = |line: &&str| line.split_once('=').is_some_and(|(kind, _)| kinds.contains(&kind));
                 stage.status().split_inclusive('\n').filter(is_wanted).collect()
             }
+            ["admitted", name, words @ ..] => stage.admitted(name, words),
             ["changes"] => stage.changes(),
             ["defaults"] => {
                 stage.next_status().defaults.iter().map(|(field, value)| format!("{field}: {value}\n")).collect()
@@ -439,6 +440,7 @@ impl Stage {
             last_exit: None,
             out_of_reach: None,
             is_restart_asked: false,
+            finalizer: None,
             template_hash,
             image,
             node: None,

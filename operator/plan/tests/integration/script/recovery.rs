@@ -190,7 +190,7 @@ impl Stage {
             if let Decision::Act(Step::Object(ObjectStep::Recovery(RecoveryStep::SetIdentity(to)))) = &plan.next {
                 write!(text, " {}/{} {}", to.lineage, to.incarnation, json!(to.origin)).unwrap();
             }
-            taken.push(text);
+            taken.push(if plan.report.skips_restore { text + ", skipping the restore" } else { text });
             assert!(taken.len() < 50, "the planner does not settle: {taken:?}");
             if !matches!(&plan.next, Decision::Act(Step::Object(step)) if self.take(step).is_some()) {
                 break taken.join("\n") + "\n";

@@ -354,6 +354,7 @@ impl World {
                         last_exit: None,
                         out_of_reach: None,
                         is_restart_asked: false,
+                        finalizer: None,
                         template_hash: record.template_hash.clone(),
                         image: self.images.get(&image).cloned().unwrap_or_default(),
                         node: None,
@@ -547,6 +548,7 @@ impl World {
         let reports = records.iter().filter_map(|r| self.report(r)).collect();
         let serves = self.serves() && self.raft.activated;
         Observation {
+            drift: quorate_plan::ObservedDrift::default(),
             authentication: None,
             unread: Vec::new(),
             findings: Vec::new(),
@@ -729,6 +731,7 @@ impl World {
                 self.objects.endpoints = members.iter().cloned().enumerate().collect()
             }
             ObjectStep::ResizeMember { .. } => panic!("a pod that is not resizable was to be resized"),
+            ObjectStep::RestoreObject(_) => panic!("the objects of the model do not drift"),
             ObjectStep::Recovery(step) => panic!("{step:?} was planned without an inventory"),
             ObjectStep::CreateFollower(template) => self.create_follower(template)?,
             ObjectStep::DeleteFollower { uid, .. } => self.delete_follower(uid)?,
