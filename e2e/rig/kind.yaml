@@ -35,6 +35,9 @@ kubeadmConfigPatches:
     kind: ClusterConfiguration
     apiServer:
       extraArgs:
+        # These policies stand in for webhooks. From 1.36, they are on by default.
+        feature-gates: MutatingAdmissionPolicy=true
+        runtime-config: admissionregistration.k8s.io/v1beta1=true
         enable-admission-plugins: NodeRestriction,OwnerReferencesPermissionEnforcement
         audit-policy-file: /etc/kubernetes/audit/policy.yaml
         audit-log-path: /var/log/kubernetes/audit.log

@@ -26,14 +26,16 @@ pub struct AuditedRequest {
     pub name: String,
     /// Whether this entry records the completion of the response. A watch has an additional entry for its start.
     pub is_complete: bool,
+    pub is_dry_run: bool,
     pub code: u64,
     /// The request body, if the audit policy records it and the JSON parser can handle its depth.
     pub body: Value,
 }
 
 impl AuditedRequest {
+    /// Whether the request took effect.
     pub fn succeeded(&self) -> bool {
-        self.is_complete && (200..300).contains(&self.code)
+        self.is_complete && !self.is_dry_run && (200..300).contains(&self.code)
     }
 }
 
@@ -42,6 +44,8 @@ impl AuditedRequest {
 #[serde(default, rename_all = "camelCase")]
 struct AuditEntry {
     request_received_timestamp: String,
+    #[serde(rename = "requestURI")]
+    uri: String,
     stage: String,
     verb: String,
     user: Value,
@@ -72,6 +76,7 @@ pub fn parse(line: &str) -> Result<Option<AuditedRequest>> {
         namespace: text(&target["namespace"]),
         name: text(&target["name"]),
         is_complete: entry.stage == "ResponseComplete",
+        is_dry_run: entry.uri.contains("dryRun=All"),
         code: entry.response_status["code"].as_u64().unwrap_or_default(),
         // The line is valid JSON, so this fails only for a body that exceeds the parser's nesting limit.
         body: serde_json::from_str::<AuditedBody>(line).unwrap_or_default().request_object,

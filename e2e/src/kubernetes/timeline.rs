@@ -350,6 +350,7 @@ pub mod fixture {
             namespace: "n".to_owned(),
             name: "orders".to_owned(),
             is_complete: true,
+            is_dry_run: false,
             code: 200,
             body,
         }
@@ -419,6 +420,7 @@ mod tests {
             namespace: "n".to_owned(),
             name: "orders-aaaaa-0".to_owned(),
             is_complete: true,
+            is_dry_run: false,
             code,
             body,
         };

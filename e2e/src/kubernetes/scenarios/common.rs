@@ -31,6 +31,15 @@ pub(super) fn open(name: &str, replicas: u64, storage: Value) -> Value {
     made
 }
 
+/// Creates a namespace beside that of the suite.
+pub(super) async fn in_namespace(suite: &Cluster, suffix: &str) -> Result<Cluster> {
+    let mut cluster = Cluster { args: suite.args.clone(), api: suite.api.clone() };
+    cluster.args.namespace = format!("{}-{suffix}", suite.args.namespace);
+    cluster.kubectl(&["delete", "namespace", &cluster.args.namespace, "--ignore-not-found"], None).await?;
+    cluster.kubectl(&["create", "namespace", &cluster.args.namespace], None).await?;
+    Ok(cluster)
+}
+
 pub(super) async fn object(cluster: &Cluster, name: &str) -> Result<Value> {
     let namespace = &cluster.args.namespace;
     cluster.api.get(&format!("/apis/quorate.dev/v1alpha1/namespaces/{namespace}/consistentclusters/{name}")).await

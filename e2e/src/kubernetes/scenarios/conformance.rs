@@ -94,31 +94,6 @@ pub async fn stale_eviction(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-pub async fn drift(cluster: &Cluster) -> Result<String> {
-    let edits = [
-        ("service/orders", "/ports/0/targetPort", json!(9)),
-        ("service/orders-peer", "/ports/0/port", json!(9)),
-        ("service/orders-leader", "/selector", json!({"app": "other"})),
-        ("networkpolicy/orders", "/policyTypes", json!(["Ingress", "Egress"])),
-        ("pdb/orders", "/unhealthyPodEvictionPolicy", json!("AlwaysAllow")),
-    ];
-    let mut before = Vec::new();
-    for (object, path, value) in edits {
-        before.push((object, spec_of(cluster, object).await?));
-        let patch = json!([{"op": "add", "path": format!("/spec{path}"), "value": value}]).to_string();
-        cluster.mine(&["patch", object, "--type=json", "-p", &patch]).await?;
-    }
-    for (object, spec) in before {
-        poll::until(&format!("{object} to be repaired"), LIMIT, POLL, async || {
-            let now = spec_of(cluster, object).await?;
-            ensure!(now == spec, "{now}");
-            Ok(())
-        })
-        .await?;
-    }
-    Ok(String::new())
-}
-
 /// The leader Service must switch to the new leader after a failover, even while the API server rejects updates of the
 /// client Service.
 pub async fn leader_service(cluster: &Cluster) -> Result<String> {

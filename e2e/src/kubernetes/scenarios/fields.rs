@@ -36,14 +36,21 @@ pub async fn client_service(cluster: &Cluster) -> Result<String> {
     ensure!(kind().await? == "NodePort", "the Service type was reset to {}", kind().await?);
     let wanted = json!({"type": "ClusterIP", "annotations": {"example.com/dns": "db"}});
     cluster.edit(json!({"replicas": 3, "network": {"clientService": wanted}})).await?;
-    poll::until("the Service to match the spec", LIMIT, POLL, async || {
-        let service: Value = serde_json::from_str(&cluster.mine(&["get", "service", NAME, "-o", "json"]).await?)?;
-        let annotation = &service["metadata"]["annotations"]["example.com/dns"];
-        ensure!(service["spec"]["type"] == "ClusterIP" && annotation == "db", "{service}");
-        Ok(())
-    })
-    .await?;
+    let matches = async |expected: Value| {
+        poll::until("the Service to match the spec", LIMIT, POLL, async || {
+            let service: Value = serde_json::from_str(&cluster.mine(&["get", "service", NAME, "-o", "json"]).await?)?;
+            let annotation = &service["metadata"]["annotations"]["example.com/dns"];
+            ensure!(service["spec"]["type"] == "ClusterIP" && *annotation == expected, "{service}");
+            Ok(())
+        })
+        .await
+    };
+    matches(json!("db")).await?;
+    // A field that the operator has restored must still leave with the spec.
+    cluster.mine(&["annotate", "service", NAME, "example.com/dns=other", "--overwrite"]).await?;
+    matches(json!("db")).await?;
     cluster.edit(json!({"network": {"clientService": null}})).await?;
+    matches(Value::Null).await?;
     cluster.ready(3).await?;
     Ok("the Service type stayed NodePort while the spec did not set a type".to_owned())
 }

@@ -27,9 +27,14 @@ pub async fn leader_record_deleted(cluster: &Cluster) -> Result<String> {
 pub async fn record_orphaned(cluster: &Cluster) -> Result<String> {
     let record = |set: &Value| (text(set, "/metadata/name"), text(set, "/metadata/uid"), member_id(set));
     let (name, uid, id) = record(&follower(cluster).await?);
+    // The operator would restore the finalizer before the deletion.
+    cluster.edit(json!({"paused": true})).await?;
+    cluster.ready(cluster.wanted().await?).await?;
     let none = r#"{"metadata":{"finalizers":null}}"#;
     cluster.mine(&["patch", "statefulset", &name, "--type=merge", "-p", none]).await?;
     cluster.mine(&["delete", "statefulset", &name, "--cascade=orphan", "--wait=false"]).await?;
+    cluster.gone(&format!("statefulset/{name}")).await?;
+    cluster.edit(json!({"paused": false})).await?;
     let back = poll::until("the StatefulSet to be recreated", LIMIT, POLL, async || {
         let sets = cluster.owned("statefulsets").await?;
         let found = sets.iter().map(record).find(|(n, u, _)| *n == name && *u != uid);

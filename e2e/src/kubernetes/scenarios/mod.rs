@@ -8,12 +8,14 @@ mod concurrent_edits;
 mod conformance;
 mod control_plane;
 mod disks;
+mod drift;
 mod edits;
 mod fields;
 mod guarantees;
 mod held_edits;
 mod integrations;
 mod issuer;
+mod lasting;
 mod manual;
 mod manual_requests;
 mod nodes;
@@ -169,7 +171,10 @@ pub const TABLE: &[Scenario] = &[
     more("real_scheduler_reports_a_volume_on_a_lost_node", |c| Box::pin(conformance::volume_on_lost_node(c))),
     more("real_api_storage_class_and_size_are_corrected", |c| Box::pin(conformance::storage_corrected(c))),
     by_plugin(on_nodes("real_api_refuses_a_stale_eviction", |c| Box::pin(conformance::stale_eviction(c)))),
-    more("real_api_drift_is_repaired", |c| Box::pin(conformance::drift(c))),
+    more("real_api_drift_is_repaired", |c| Box::pin(drift::edits(c))),
+    more("status_says_whether_drains_are_blocked", |c| Box::pin(drift::drains(c))),
+    more("admitted_pod_with_too_little_memory_stops_no_member", |c| Box::pin(drift::limit_range(c))),
+    by_plugin(more("admitted_sidecars_and_fields_cause_no_loop", |c| Box::pin(drift::injected(c)))),
     more("real_api_refusal_spares_the_leader_service", |c| Box::pin(conformance::leader_service(c))),
     more("real_api_accepts_standard_forms", |c| Box::pin(conformance::standard_forms(c))),
     more("missing_secret_is_named", |c| Box::pin(tls::missing_secret(c))),
@@ -258,6 +263,7 @@ pub const TABLE: &[Scenario] = &[
     more("status_leader_consistent_10k_samples", |c| Box::pin(status_accuracy::samples(c))),
     blind(on_nodes("status_truth_when_unreachable", |c| Box::pin(status_accuracy::unreachable(c)))),
     on_nodes("one_wedged_cluster_does_not_delay_50", |c| Box::pin(operators::crowd(c))),
+    on_nodes("lasting_states_of_100_clusters_are_cheap", |c| Box::pin(lasting::requests(c))),
     by_plugin(more("manual_shows_real_output", |c| Box::pin(manual::examples(c)))),
     by_plugin(more("kubectl_quorate_shows_and_asks", |c| Box::pin(plugin::tour(c)))),
     by_plugin(more("kubectl_quorate_replaces_a_member", |c| Box::pin(plugin::replace(c)))),

@@ -1,11 +1,12 @@
 //! Restores of a scheduled backup into a cluster with another name.
 
 use anyhow::{Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::site::BackupSite;
 use super::{ORDERS, SCHEDULE};
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, conditions, text};
+use crate::kubernetes::scenarios::common::warning;
 use crate::poll;
 
 const RESTORED: &str = "consistentclusters/orders-restored";
@@ -31,6 +32,9 @@ async fn apply_and_restore(site: &BackupSite) -> Result<()> {
     site.archived(SCHEDULE, &["put", "carts/1", "three apples"]).await?;
     let claim = site.cluster.mine(&["get", "jobs", "-o", "jsonpath={..volumeClaimTemplate}"]).await?;
     ensure!(claim.contains("ReadWriteOnce"), "the backup had no scratch volume");
+    let own = "--field-selector=type=Warning,reportingComponent=quorate-operator";
+    let warnings = site.cluster.mine(&["get", "events", own]).await?;
+    ensure!(warnings.is_empty(), "the first apply has warnings: {warnings}");
 
     let [mut copy, user] = site.example("production-restore.yaml")?;
     let path = text(&copy, "/spec/bootstrap/restore/path").replace("shop", &site.cluster.args.namespace);
@@ -48,7 +52,25 @@ async fn apply_and_restore(site: &BackupSite) -> Result<()> {
         ensure!(!claims.contains("-scratch"), "{claims}");
         Ok(())
     })
-    .await
+    .await?;
+    repeat_restore(site, copy).await
+}
+
+/// The example reads the backup again, although the first copy has left its volumes. Without its annotation, it warns.
+async fn repeat_restore(site: &BackupSite, mut copy: Value) -> Result<()> {
+    site.cluster.mine(&["delete", RESTORED]).await?;
+    let first = site.cluster.mine(&["get", "pvc", "-l", "quorate.dev/cluster=orders-restored", "-o", "name"]).await?;
+    site.archived(SCHEDULE, &["put", "carts/2", "a pear"]).await?;
+    copy["spec"]["replicas"] = json!(1);
+    site.apply(&[&copy]).await?;
+    let restore = site.reason(RESTORED, "Ready", "True").await?["lastRestore"].clone();
+    ensure!(restore["keys"] == 2, "the backup was not read again: {restore}");
+
+    site.cluster.mine(&["delete", RESTORED]).await?;
+    site.cluster.mine(&Vec::from_iter(std::iter::once("delete").chain(first.lines()))).await?;
+    copy["metadata"]["annotations"] = json!({});
+    site.apply(&[&copy]).await?;
+    warning(&site.cluster, "involvedObject.name=orders-restored", "RestoreSkipped").await.map(drop)
 }
 
 /// Starts the pod in which [`BackupSite::etcdctl`] runs, with the Secret of a user, and checks that the user is
