@@ -10,7 +10,7 @@ use quorate_plan::host::AdmittedPod;
 use quorate_plan::{ClusterIdentity, Observation, admission_objection};
 use serde_json::json;
 
-use super::dry_run::{DryRunAnswer, answer_to, next_pod};
+use super::dry_run::{DryRunAnswer, answer_to, answer_to_next_pod, next_pod};
 use super::quota::{requests, usage};
 use super::{Act, ActResult, annotate, post_params};
 use crate::clock::now_ms;
@@ -27,11 +27,15 @@ impl Act<'_> {
         let failed = |error| verdict(&format!("dry run of the new pod of {member}"), &error);
         let old = timed(self.api::<Pod>().get_opt(&names::pod(&member))).await.map_err(failed)?;
         let freed = |resource: &str| old.as_ref().map_or(0, |old| usage(old, resource));
-        match (answer_to(self.client, &next_pod(set), freed).await.map_err(failed)?, &old) {
+        match (answer_to_next_pod(self.client, set, freed).await.map_err(failed)?, &old) {
             (DryRunAnswer::Refused(why), _) => Err(ActError::Failed(format!(
                 "the new pod of {member} would be rejected, so the old pod stays: {why}; correct or revert the spec, or change the rule that rejects the pod"
             ))),
             (DryRunAnswer::Admitted(new), Some(old)) => self.judge_admitted(&member, old, &new).await,
+            (DryRunAnswer::NameTaken, _) => {
+                Err(ActError::Failed(format!("dry run of the new pod of {member}: its name is taken")))
+            }
+            // Waiting would not make the dry run conclusive, and would block every rollout in the namespace.
             (DryRunAnswer::Admitted(_) | DryRunAnswer::Inconclusive, _) => Ok(()),
         }
     }
@@ -45,7 +49,9 @@ impl Act<'_> {
             placement: placement(new),
         };
         if !admitted.requests.fits_in(requests(old)) {
-            admitted.capacity = capacity_beside_others(self.client, self.nodes, old, new).await;
+            admitted.capacity = capacity_beside_others(self.client, self.nodes, old, new).await.map_err(|unread| {
+                ActError::Failed(format!("{member} keeps its pod until the operator can read {unread}"))
+            })?;
         }
         let objection = admission_objection(self.cluster()?, &self.seen.observation, member, &admitted);
         storage_change(old, new, member).or(objection).map_or(Ok(()), |why| {

@@ -32,7 +32,9 @@ pub(super) enum DryRunAnswer<K> {
     /// The object as it would be stored.
     Admitted(K),
     Refused(String),
-    /// The dry run has failed for a reason that would not apply to the real object.
+    /// The object has passed admission, but another one has its name, so the API server does not return it.
+    NameTaken,
+    /// The dry run has failed for a lasting reason that would not apply to the real object.
     Inconclusive,
 }
 
@@ -44,6 +46,8 @@ impl<K> DryRunAnswer<K> {
 
 /// Asks the API server whether it would create the object. The callback `freed` returns how much of a
 /// quota resource will be released before the object is created, in thousandths of its unit.
+///
+/// A transient failure, such as throttling or a conflict over a quota, is an error and no answer.
 pub(super) async fn answer_to<K>(
     client: &Client,
     object: &K,
@@ -56,7 +60,11 @@ where
     let params = PostParams { dry_run: true, field_manager: Some(MANAGER.to_owned()) };
     match timed(api.create(&params, object)).await {
         Ok(admitted) => Ok(DryRunAnswer::Admitted(admitted)),
-        Err(kube::Error::Api(status)) if is_refusal(status.code, &status.message, &freed) => {
+        Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Ok(DryRunAnswer::NameTaken),
+        Err(kube::Error::Api(status)) if matches!(status.code, 401 | 408 | 409 | 429 | 502..=504) => {
+            Err(kube::Error::Api(status))
+        }
+        Err(kube::Error::Api(status)) if is_refusal(&status.message, &freed) => {
             Ok(DryRunAnswer::Refused(status.message))
         }
         Err(kube::Error::Api(_)) => Ok(DryRunAnswer::Inconclusive),
@@ -64,10 +72,24 @@ where
     }
 }
 
-fn is_refusal(code: u16, message: &str, freed: impl Fn(&str) -> u128) -> bool {
-    // A name conflict (409) does not count as a rejection. The API server checks the name last, so the object has
-    // already passed admission.
-    code != 409 && !INCONCLUSIVE.iter().any(|words| message.contains(words)) && !fits_after(message, freed)
+/// Asks about the next pod of a StatefulSet, under a generated name if a stray pod has the usual one.
+pub(super) async fn answer_to_next_pod(
+    client: &Client,
+    set: &StatefulSet,
+    freed: impl Fn(&str) -> u128,
+) -> Result<DryRunAnswer<Pod>, kube::Error> {
+    let mut pod = next_pod(set);
+    match answer_to(client, &pod, &freed).await? {
+        DryRunAnswer::NameTaken => {
+            pod.metadata.generate_name = pod.metadata.name.take();
+            answer_to(client, &pod, &freed).await
+        }
+        answer => Ok(answer),
+    }
+}
+
+fn is_refusal(message: &str, freed: impl Fn(&str) -> u128) -> bool {
+    !INCONCLUSIVE.iter().any(|words| message.contains(words)) && !fits_after(message, freed)
 }
 
 /// Checks with dry runs whether the objects that a pending recovery needs would be admitted, and stores the result in
@@ -175,10 +197,28 @@ pub(super) fn next_pod(set: &StatefulSet) -> Pod {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kubernetes::client::scripted::{answering, failure};
 
-    #[test]
-    fn an_object_counts_as_rejected_if_admission_denies_it_but_not_if_dry_runs_are_unsupported() {
+    async fn answer(replies: Vec<serde_json::Value>) -> Result<DryRunAnswer<Pod>, kube::Error> {
         let one_pod = |resource: &str| if resource == "pods" { 1_000 } else { 0 };
+        answer_to_next_pod(&answering(replies), &StatefulSet::default(), one_pod).await
+    }
+
+    #[tokio::test]
+    async fn a_transient_failure_is_no_answer() {
+        for (code, reason) in [(409, "Conflict"), (429, "TooManyRequests"), (504, "Timeout")] {
+            assert!(answer(vec![failure(code, reason, "try again")]).await.is_err(), "{reason}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stray_pod_does_not_hide_the_admitted_one() {
+        let replies = vec![failure(409, "AlreadyExists", "the pod exists"), serde_json::json!(Pod::default())];
+        assert!(matches!(answer(replies).await, Ok(DryRunAnswer::Admitted(_))));
+    }
+
+    #[tokio::test]
+    async fn an_object_counts_as_rejected_if_admission_denies_it_but_not_if_dry_runs_are_unsupported() {
         for (code, words) in [
             (403, "pods \"orders-x-0\" is forbidden: no PriorityClass with name hihg was found"),
             (403, "pods \"orders-x-0\" is forbidden: maximum memory usage per Container is 1Gi, but limit is 2Gi"),
@@ -191,10 +231,9 @@ mod tests {
             ),
             (500, "Internal error occurred: failed calling webhook \"policy.example\""),
         ] {
-            assert!(is_refusal(code, words, one_pod), "{words}");
+            assert!(matches!(answer(vec![failure(code, "", words)]).await, Ok(DryRunAnswer::Refused(_))), "{words}");
         }
         for (code, words) in [
-            (409, "pods \"orders-x-0\" already exists"),
             (403, "pods is forbidden: User \"system:serviceaccount:a:b\" cannot create resource \"pods\" in API group"),
             (
                 403,
@@ -202,7 +241,7 @@ mod tests {
             ),
             (400, "admission webhook \"inject.example\" does not support dry run"),
         ] {
-            assert!(!is_refusal(code, words, one_pod), "{words}");
+            assert!(matches!(answer(vec![failure(code, "", words)]).await, Ok(DryRunAnswer::Inconclusive)), "{words}");
         }
     }
 }

@@ -17,7 +17,7 @@ use super::nodes::{KEPT, NodeCache};
 use super::resize::{self, ContainerSize};
 use super::{Objects, annotation};
 use crate::kubernetes::act::quota::usage;
-use crate::kubernetes::client::request::timed;
+use crate::kubernetes::client::request::{timed, verdict};
 
 /// The maximum age of a node's state when a step may be based on it.
 const FRESH: Duration = Duration::from_secs(2);
@@ -33,11 +33,14 @@ pub(super) struct HostReader<'a> {
 }
 
 impl HostReader<'_> {
-    pub async fn read(&self) -> BTreeMap<String, MemberHost> {
-        join_all(self.objects.sets.iter().map(|set| self.host(set))).await.into_iter().flatten().collect()
+    /// Returns the hosts by member, and adds what could not be read to `unread`.
+    pub async fn read(&self, unread: &mut Vec<String>) -> BTreeMap<String, MemberHost> {
+        let hosts = join_all(self.objects.sets.iter().map(|set| self.host(set))).await;
+        hosts.into_iter().flatten().filter_map(|host| host.map_err(|what| unread.push(what)).ok()).collect()
     }
 
-    pub async fn host(&self, set: &StatefulSet) -> Option<(String, MemberHost)> {
+    /// Returns `None` if the member has no node.
+    pub async fn host(&self, set: &StatefulSet) -> Option<Result<(String, MemberHost), String>> {
         let member = set.name_any();
         let pod = self.objects.pods.iter().find(|pod| pod.name_any() == names::pod(&member)).map(|pod| &**pod);
         let claim = self.objects.claims.iter().find(|claim| claim.name_any() == names::volume(&member));
@@ -54,7 +57,10 @@ impl HostReader<'_> {
             None => VolumeReach::OtherNodes,
         };
         let capacity = match node.allocatable {
-            Some(allocatable) => Some(capacity(allocatable, pod, &self.competitors(name, pod, allocatable).await)),
+            Some(allocatable) => match self.competitors(name, pod, allocatable).await {
+                Ok(others) => Some(capacity(allocatable, pod, &others)),
+                Err(unread) => return Some(Err(unread)),
+            },
             None => None,
         };
         let tolerations = spec.into_iter().flat_map(|spec| spec.tolerations.iter().flatten());
@@ -67,7 +73,7 @@ impl HostReader<'_> {
             capacity,
             refused_resize: pod.and_then(resize::refusal),
         };
-        Some((member, host))
+        Some(Ok((member, host)))
     }
 
     /// Whether no edit is pending. Requests below the spec are then the choice of an autoscaler.
@@ -82,8 +88,13 @@ impl HostReader<'_> {
 
     /// Returns the pods on the node that the member could not preempt. They are read only if the spec raises the
     /// member's requests to an amount that an empty node could grant.
-    async fn competitors(&self, node: &str, pod: Option<&Pod>, allocatable: ComputeAmounts) -> Vec<Pod> {
-        let Some(Intent::Run(cluster)) = self.live else { return Vec::new() };
+    async fn competitors(
+        &self,
+        node: &str,
+        pod: Option<&Pod>,
+        allocatable: ComputeAmounts,
+    ) -> Result<Vec<Pod>, String> {
+        let Some(Intent::Run(cluster)) = self.live else { return Ok(Vec::new()) };
         let wanted = ComputeAmounts::requested(&cluster.requests, &cluster.limits);
         let sibling =
             || self.objects.pods.iter().find(|pod| pod.labels().contains_key(names::LABEL_MEMBER)).map(|pod| &**pod);
@@ -92,35 +103,42 @@ impl HostReader<'_> {
         let class = cluster.pods.priority_class_name.as_ref();
         let knows_priority = class.is_none() || class == spec.and_then(|spec| spec.priority_class_name.as_ref());
         if wanted.fits_in(granted(pod)) || !wanted.fits_in(allocatable) || !knows_priority || self.matches_spec() {
-            return Vec::new();
+            return Ok(Vec::new());
         }
         staying_pods(self.client, node, spec.and_then(|spec| spec.priority).unwrap_or(0)).await
     }
 }
 
-/// Returns the pods on a node that a pod of this priority could not preempt.
-async fn staying_pods(client: &Client, node: &str, priority: i32) -> Vec<Pod> {
+/// Returns the pods on a node that a pod of this priority could not preempt, or what could not be read.
+async fn staying_pods(client: &Client, node: &str, priority: i32) -> Result<Vec<Pod>, String> {
     let params = ListParams::default().fields(&format!("spec.nodeName={node}")).match_any();
-    let pods = timed(Api::<Pod>::all(client.clone()).list(&params)).await.map(|list| list.items).unwrap_or_default();
+    let pods = match timed(Api::<Pod>::all(client.clone()).list(&params)).await {
+        Ok(list) => list.items,
+        // An operator that is restricted to some namespaces never learns more than the size of the node.
+        Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
+        Err(error) => return Err(verdict(&format!("the pods on node {node}"), &error).to_string()),
+    };
     let stays = |other: &Pod| {
         other.metadata.deletion_timestamp.is_none()
             && other.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0) >= priority
     };
-    pods.into_iter().filter(stays).collect()
+    Ok(pods.into_iter().filter(stays).collect())
 }
 
-/// Returns what the node of the pod `old` has left for the pod `new` in its place.
+/// Returns what the node of the pod `old` has left for the pod `new` in its place, or what could not be read.
+/// The amount is `None` if there is no such node, or if the operator may not read it.
 pub(crate) async fn capacity_beside_others(
     client: &Client,
     nodes: &NodeCache,
     old: &Pod,
     new: &Pod,
-) -> Option<ComputeAmounts> {
-    let node = old.spec.as_ref()?.node_name.as_ref()?;
-    let allocatable = nodes.node(client, node, Instant::now(), KEPT).await?.allocatable?;
-    let mut others = staying_pods(client, node, new.spec.as_ref()?.priority.unwrap_or(0)).await;
+) -> Result<Option<ComputeAmounts>, String> {
+    let Some(node) = old.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) else { return Ok(None) };
+    let observed = nodes.node(client, node, Instant::now(), KEPT).await.ok_or_else(|| format!("node {node}"))?;
+    let Some(allocatable) = observed.allocatable else { return Ok(None) };
+    let mut others = staying_pods(client, node, new.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)).await?;
     others.retain(|other| other.metadata.uid != old.metadata.uid);
-    Some(capacity(allocatable, None, &others))
+    Ok(Some(capacity(allocatable, None, &others)))
 }
 
 fn granted(pod: Option<&Pod>) -> ComputeAmounts {
@@ -150,6 +168,7 @@ pub(super) fn zones(hosts: &BTreeMap<String, MemberHost>) -> BTreeMap<String, St
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kubernetes::client::scripted::{answering, failure};
 
     #[test]
     fn a_member_can_have_what_other_pods_and_its_sidecars_leave() {
@@ -163,5 +182,21 @@ mod tests {
         assert_eq!(beside("1"), ComputeAmounts { cpu_millis: 2_800, memory_bytes: 5 << 30 });
         assert_eq!(beside("9").cpu_millis, 500, "an overcommitted node must not block an unchanged request");
         assert_eq!(capacity(node, Some(&own), &[]), node);
+    }
+
+    #[tokio::test]
+    async fn a_failed_read_is_an_error_unless_the_permission_is_missing() {
+        let pod: Pod = serde_json::from_value(json!({"spec": {"nodeName": "n", "containers": []}})).unwrap();
+        let node = json!({"status": {"allocatable": {"cpu": "4", "memory": "8Gi"}}});
+        let (busy, forbidden) = (failure(429, "TooManyRequests", "busy"), failure(403, "Forbidden", "no"));
+        for (replies, expected) in [
+            (vec![busy.clone()], Err("node n")),
+            (vec![node.clone(), busy], Err("the pods on node n: busy (429)")),
+            (vec![forbidden.clone()], Ok(None)),
+            (vec![node, forbidden], Ok(Some(ComputeAmounts { cpu_millis: 4_000, memory_bytes: 8 << 30 }))),
+        ] {
+            let found = capacity_beside_others(&answering(replies), &NodeCache::default(), &pod, &pod).await;
+            assert_eq!(found, expected.map_err(str::to_owned));
+        }
     }
 }

@@ -117,7 +117,7 @@ pub async fn observe(client: &Client, nodes: &NodeCache, intent: &Intent, home: 
     if !matches!(intent, Intent::Delete(_)) {
         unread.append(&mut unread_shared);
     }
-    let hosts = HostReader { client, nodes, objects: &objects, live: Some(intent) }.read().await;
+    let hosts = HostReader { client, nodes, objects: &objects, live: Some(intent) }.read(&mut unread).await;
     let followers = followers::read(client, &objects.pods, home.is_some()).await;
     let mut seen = read(objects, &hosts::zones(&hosts), identity, home);
     (seen.observation.hosts, seen.unlabeled) = (hosts, unlabeled);

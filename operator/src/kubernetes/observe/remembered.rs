@@ -111,9 +111,10 @@ impl RememberedRead {
         let (identity, observed) = (intent.identity(), &mut self.seen.observation);
         for set in &cached.sets {
             let live = Some(intent).filter(|_| awaited == set.metadata.name.as_deref());
-            let Some((member, mut host)) = HostReader { client, nodes, objects: cached, live }.host(set).await else {
+            let Some(read) = HostReader { client, nodes, objects: cached, live }.host(set).await else {
                 continue;
             };
+            let Ok((member, mut host)) = read else { return false };
             if let Some(known) = observed.hosts.get_mut(&member) {
                 host.capacity = if live.is_some() { host.capacity } else { known.capacity };
                 *known = host;
