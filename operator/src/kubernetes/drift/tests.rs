@@ -304,6 +304,18 @@ async fn another_spelling_of_a_quantity_causes_no_request() {
     assert!(observed(&cluster, &all, |_| panic!("a dry run was sent")).await.repairs.is_empty());
 }
 
+/// The case of keycloak/keycloak#38846.
+#[tokio::test]
+async fn a_default_inside_an_environment_variable_causes_no_request() {
+    let mut cluster = cluster();
+    cluster.pods.env = typed(&json!([{"name": "IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}]));
+    let mut all = rendered(&cluster);
+    let env = all[0]["spec"]["template"]["spec"]["containers"][0]["env"].as_array_mut().unwrap();
+    env.iter_mut().find(|one| one["name"] == "IP").unwrap()["valueFrom"]["fieldRef"]["apiVersion"] = json!("v1");
+    let seen = observed(&cluster, &all, |_| panic!("a dry run was sent")).await;
+    assert_eq!(seen.observation.drift, ObservedDrift::default());
+}
+
 #[test]
 fn a_pod_that_mounts_another_directory_of_the_volume_is_unfit() {
     let mut pod = rendered(&cluster()).remove(1);
