@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorate_plan::{DeferredStep, Step};
 
-use crate::platform::ActError;
+use crate::platform::{ActError, StepPart};
 
 const PAUSE_FIRST: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -34,6 +34,7 @@ struct StepAttempts {
     why: String,
     is_not_expandable: bool,
     has_failed: bool,
+    failed_part: Option<StepPart>,
     at: Instant,
 }
 
@@ -63,6 +64,7 @@ impl StepBackoff {
             why: String::new(),
             is_not_expandable: false,
             has_failed: false,
+            failed_part: None,
             at: now,
         });
         match outcome {
@@ -79,6 +81,7 @@ impl StepBackoff {
             }
         }
         (tried.at, tried.has_failed) = (now, outcome.is_err());
+        tried.failed_part = if let Err(ActError::FailedAt(part, _)) = outcome { Some(part.clone()) } else { None };
         tried.is_not_expandable = matches!(outcome, Err(ActError::NotExpandable(_)));
         attempts.push(tried);
         let surplus = attempts.len().saturating_sub(STEPS_MAX);
@@ -100,6 +103,10 @@ impl StepBackoff {
     /// Whether the step's last attempt has failed, as opposed to having been undone.
     pub fn has_failed(&self, uid: &str, step: &Step) -> bool {
         self.0.get(uid).into_iter().flatten().any(|tried| tried.step == step.without_versions() && tried.has_failed)
+    }
+
+    pub fn failed_part(&self, uid: &str, step: &Step) -> Option<StepPart> {
+        self.0.get(uid)?.iter().find(|tried| tried.step == step.without_versions())?.failed_part.clone()
     }
 
     /// Ends the step's current delay. If it fails again, the next delay is no shorter.
@@ -164,5 +171,14 @@ mod tests {
         assert!(attempts.deferred("c1", later).is_empty());
         attempts.forget("c1");
         assert!(attempts.0.is_empty());
+    }
+
+    #[test]
+    fn only_the_part_at_which_the_last_attempt_failed_is_remembered() {
+        let (mut attempts, failed) = (StepBackoff::default(), || ActError::Failed("no".to_owned()));
+        for (error, part) in [(failed().at(StepPart::NetworkPolicy), Some(StepPart::NetworkPolicy)), (failed(), None)] {
+            attempts.note("c1", &step("a"), &Err(error), Instant::now());
+            assert_eq!(attempts.failed_part("c1", &step("a")), part);
+        }
     }
 }

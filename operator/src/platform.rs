@@ -137,6 +137,23 @@ pub enum ActError {
     /// instead.
     #[error("{0}")]
     NotExpandable(String),
+    /// Like `Failed`, for a step with several parts. A recheck repeats only the part that has failed.
+    #[error("{1}")]
+    FailedAt(StepPart, String),
+}
+
+impl ActError {
+    pub(crate) fn at(self, part: StepPart) -> ActError {
+        if let ActError::Failed(why) = self { ActError::FailedAt(part, why) } else { self }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StepPart {
+    Service(String),
+    NetworkPolicy,
+    DisruptionBudget,
+    Eviction,
 }
 
 /// Reads a platform's objects. The reconcile loop then adds the members' reports. Reading never fails as a whole, and

@@ -43,9 +43,10 @@ impl PassResult {
 
     pub fn failure(&self) -> Option<String> {
         match &self.acted {
-            Acted::Refused(step, error @ (ActError::Failed(_) | ActError::NotExpandable(_))) => {
-                Some(format!("{}: {error}", step.name()))
-            }
+            Acted::Refused(
+                step,
+                error @ (ActError::Failed(_) | ActError::FailedAt(..) | ActError::NotExpandable(_)),
+            ) => Some(format!("{}: {error}", step.name())),
             Acted::Refused(_, ActError::Conflict(_)) | Acted::Done(_) | Acted::Nothing => None,
         }
     }
@@ -135,7 +136,7 @@ async fn act<W: Observer + Executor + Sync>(
             tracing::debug!(step = %name, member, "not taken, observing again: {error}");
             Acted::Refused(step.clone(), error)
         }
-        Err(error @ (ActError::Failed(_) | ActError::NotExpandable(_))) => {
+        Err(error @ (ActError::Failed(_) | ActError::FailedAt(..) | ActError::NotExpandable(_))) => {
             tracing::warn!(step = %name, member, "failed: {error}");
             Acted::Refused(step.clone(), error)
         }

@@ -39,6 +39,7 @@ use quorate_plan::recovery::is_identity_settled;
 use quorate_plan::{ClusterIdentity, Intent, ObjectStep, Observation, RefusedSpec, Step, ValidatedCluster};
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::client::dry_run::dry_running;
 use crate::args::RunArgs;
 use crate::backoff::StepBackoff;
 use crate::members::AdminCredentials;
@@ -141,9 +142,12 @@ impl KubernetesPlatform {
     async fn is_still_refused(&self, intent: &Intent, step: &Step, seen: &ObservedCluster, failure: &str) -> bool {
         let uid = &intent.identity().uid;
         let has_failed = self.backoff().has_failed(uid, step);
+        let failed_part = self.backoff().failed_part(uid, step);
         let outcome = match step {
             _ if !has_failed => return true,
-            Step::Object(step) => self.take(intent, step, seen, Some(failure)).await,
+            Step::Object(step) => {
+                self.take(&dry_running(self.client.clone()), intent, step, seen, failed_part.as_ref()).await
+            }
             Step::Member(_) => Ok(()),
         };
         let is_refused =
@@ -208,7 +212,7 @@ impl ObservedCluster {
 
 impl Executor for KubernetesPlatform {
     async fn act(&self, intent: &Intent, step: &ObjectStep, seen: &ObservedCluster) -> Result<(), ActError> {
-        self.take(intent, step, seen, None).await
+        self.take(&self.client, intent, step, seen, None).await
     }
 
     fn note(&self, intent: &Intent, step: &Step, outcome: &Result<(), ActError>) {

@@ -40,7 +40,7 @@ use super::observe::{NodeCache, RetirementMark};
 use super::render::objects::RecordFacts;
 use super::render::placement::Predecessor;
 use super::render::{follower, network, objects, pod};
-use crate::platform::{ActError, ObservedCluster};
+use crate::platform::{ActError, ObservedCluster, StepPart};
 
 /// The field manager of the annotation that marks the cluster as bootstrapped. The annotation has its own field
 /// manager, so that applying the Services again does not remove it.
@@ -52,16 +52,16 @@ const EVICTIONS_REFUSED_MAX: u32 = 10;
 type ActResult = Result<(), ActError>;
 
 impl KubernetesPlatform {
-    /// With `failure`, the error of the step's last attempt, this is a dry run of the part that has failed.
+    /// Takes the step through `client`. A recheck passes a client for dry runs, and the part that it repeats.
     pub(super) async fn take(
         &self,
+        client: &Client,
         intent: &Intent,
         step: &ObjectStep,
         seen: &ObservedCluster,
-        failure: Option<&str>,
+        failed_part: Option<&StepPart>,
     ) -> ActResult {
-        let client = &if failure.is_some() { dry_running(self.client.clone()) } else { self.client.clone() };
-        let act = Act { client, nodes: &self.nodes, intent, identity: intent.identity(), seen, failure };
+        let act = Act { client, nodes: &self.nodes, intent, identity: intent.identity(), seen, failed_part };
         match step {
             ObjectStep::AddFinalizer => act.edit_finalizer(|list| list.push(names::FINALIZER_CLUSTER.to_owned())).await,
             ObjectStep::RemoveFinalizer => {
@@ -136,8 +136,8 @@ struct Act<'a> {
     identity: &'a ClusterIdentity,
     seen: &'a ObservedCluster,
     nodes: &'a NodeCache,
-    /// In a dry run, the error of the last attempt.
-    failure: Option<&'a str>,
+    /// In a recheck, the part at which the last attempt failed.
+    failed_part: Option<&'a StepPart>,
 }
 
 impl Act<'_> {
@@ -164,9 +164,12 @@ impl Act<'_> {
         members.map(|r| r.name.clone()).collect()
     }
 
-    /// Whether this is a dry run, and the last attempt failed at another object than `what`.
-    fn skips(&self, what: &str) -> bool {
-        self.failure.is_some_and(|why| !why.strip_prefix(what).is_some_and(|rest| rest.starts_with([':', ' '])))
+    /// Runs one part of a step, unless this is the recheck of another part.
+    async fn run_part(&self, part: StepPart, work: impl Future<Output = ActResult>) -> ActResult {
+        if self.failed_part.is_some_and(|failed| *failed != part) {
+            return Ok(());
+        }
+        work.await.map_err(|error| error.at(part))
     }
 
     async fn restore(&self, object: &str) -> ActResult {
@@ -194,7 +197,7 @@ impl Act<'_> {
 
     /// Applies all objects even if one is refused, and returns the first refusal.
     async fn apply_objects(&self, hash: &str, policy: Option<&str>) -> ActResult {
-        let mut refused = self.apply_policy(policy).await.err();
+        let mut refused = self.run_part(StepPart::NetworkPolicy, self.apply_policy(policy)).await.err();
         // Do not create the Services of a new cluster until its NetworkPolicy exists.
         if self.seen.observation.objects.bootstrapped.is_none()
             && let Some(refused) = refused
@@ -208,14 +211,17 @@ impl Act<'_> {
         // Apply the objects of other steps again too, because their labels come from the spec.
         let objects = &self.seen.observation.objects;
         if objects.budget_min_available.is_some() {
-            refused = refused.or(self.set_budget(objects.budget_min_available).await.err());
+            let applied =
+                self.run_part(StepPart::DisruptionBudget, self.set_budget(objects.budget_min_available)).await;
+            refused = refused.or(applied.err());
         }
         let slots = names::endpoint_services(&self.identity.name);
         let endpoints = objects.endpoints.iter().filter(|(_, member)| !member.is_empty()).map(|(slot, member)| {
             (objects::endpoint_service(self.identity, &slots[*slot], member), self.identity.uid.as_str())
         });
         for (service, owner) in Vec::from_iter(of_members.chain(endpoints).chain(shared)) {
-            let applied = self.apply_service(&api, &service, owner).await;
+            let applied =
+                self.run_part(StepPart::Service(service.name_any()), self.apply_service(&api, &service, owner)).await;
             refused = refused.or(applied.err());
         }
         refused.map_or(Ok(()), Err)
@@ -228,7 +234,8 @@ impl Act<'_> {
             match members.get(slot) {
                 wanted if wanted == current => {}
                 Some(member) => {
-                    self.apply_service(&api, &objects::endpoint_service(self.identity, name, member), owner).await?
+                    let service = objects::endpoint_service(self.identity, name, member);
+                    self.run_part(StepPart::Service(name.clone()), self.apply_service(&api, &service, owner)).await?;
                 }
                 None => {
                     let Some(live) = self.refuse_foreign(&api, name, owner).await? else { continue };
@@ -242,9 +249,6 @@ impl Act<'_> {
     async fn apply_service(&self, api: &Api<Service>, service: &Service, owner: &str) -> ActResult {
         let name = service.name_any();
         let what = format!("Service {name}");
-        if self.skips(&what) {
-            return Ok(());
-        }
         let live = self.refuse_foreign(api, &name, owner).await?;
         // Server-side apply merges ports by number, so it would add a second port with the name of an edited one.
         let wanted =
@@ -266,9 +270,6 @@ impl Act<'_> {
         let api = self.api::<NetworkPolicy>();
         let name = names::network_policy(&self.identity.name);
         let what = format!("NetworkPolicy {name}");
-        if self.skips(&what) {
-            return Ok(());
-        }
         let Some(hash) = hash else {
             let Some(live) = timed(api.get_opt(&name)).await.map_err(|e| verdict(&what, &e))? else { return Ok(()) };
             // Do not touch a NetworkPolicy that the cluster does not own.
@@ -307,9 +308,6 @@ impl Act<'_> {
         let api = self.api::<PodDisruptionBudget>();
         let name = names::budget(&self.identity.name);
         let what = format!("PodDisruptionBudget {name}");
-        if self.skips(&what) {
-            return Ok(());
-        }
         self.refuse_foreign(&api, &name, &self.identity.uid).await?;
         match min_available {
             Some(count) => {
@@ -370,22 +368,29 @@ impl Act<'_> {
 
     /// Updates a member record (StatefulSet) unless it has changed since it was read.
     async fn edit_record(&self, expect: &RecordRef, edit: impl FnOnce(&mut StatefulSet)) -> ActResult {
-        self.replace_record(expect, false, edit).await.map(drop)
+        self.replace_record(expect, edit).await.map(drop)
+    }
+
+    /// Returns the record as the API server would admit it.
+    async fn preview_record(
+        &self,
+        expect: &RecordRef,
+        edit: impl FnOnce(&mut StatefulSet),
+    ) -> Result<StatefulSet, ActError> {
+        Act { client: &dry_running(self.client.clone()), ..*self }.replace_record(expect, edit).await
     }
 
     /// Returns the record as the API server has admitted it.
     async fn replace_record(
         &self,
         expect: &RecordRef,
-        dry_run: bool,
         edit: impl FnOnce(&mut StatefulSet),
     ) -> Result<StatefulSet, ActError> {
         let api = self.api::<StatefulSet>();
         let what = format!("StatefulSet {}", expect.name);
         let mut set = self.live_record(&api, expect).await?;
         edit(&mut set);
-        let params = PostParams { dry_run, ..post_params() };
-        timed(api.replace(&expect.name, &params, &set)).await.map_err(|e| verdict(&what, &e))
+        timed(api.replace(&expect.name, &post_params(), &set)).await.map_err(|e| verdict(&what, &e))
     }
 
     async fn live_record(&self, api: &Api<StatefulSet>, expect: &RecordRef) -> Result<StatefulSet, ActError> {
@@ -427,7 +432,7 @@ impl Act<'_> {
         // The template of a pod that stays is only being repaired.
         if self.runs(record) && known.and_then(|r| r.pod.as_ref()).is_none_or(|pod| pod.template_hash != template_hash)
         {
-            let set = self.replace_record(record, true, |set| self.render(set, cluster, start, template_hash)).await?;
+            let set = self.preview_record(record, |set| self.render(set, cluster, start, template_hash)).await?;
             self.check_restart(&set).await?;
         }
         self.edit_record(record, |set| self.render(set, cluster, start, template_hash)).await
@@ -477,7 +482,7 @@ impl Act<'_> {
     ) -> ActResult {
         // Check first that the StatefulSet can be updated. Otherwise its update would fail only after the pod's voter
         // label had already been removed.
-        self.replace_record(record, true, |_| ()).await?;
+        self.preview_record(record, |_| ()).await?;
         let pods = self.api::<Pod>();
         let known = self.seen.observation.records.iter().find(|r| r.uid == record.uid);
         if let Some(pod) = known.and_then(|r| r.pod.as_ref()) {
@@ -528,7 +533,7 @@ impl Act<'_> {
         evict: Eviction,
         refused: impl FnOnce(&str) -> u32,
     ) -> ActResult {
-        if self.runs(record) && !self.failure.is_some_and(|why| why.starts_with("eviction")) {
+        if self.runs(record) && self.failed_part != Some(&StepPart::Eviction) {
             // Check that the new pod would be admitted, because an admission rule or a quota may have been added since
             // the current pod was created.
             self.check_restart(&self.live_record(&self.api(), record).await?).await?;
@@ -559,7 +564,7 @@ impl Act<'_> {
                         // The budget's status lags behind the members, so this is no fault.
                         Err(ActError::Conflict(format!("eviction of pod {name} is refused: {}", status.message)))
                     }
-                    Err(error) => Err(verdict(&format!("eviction of pod {name}"), &error)),
+                    Err(error) => Err(verdict(&format!("eviction of pod {name}"), &error).at(StepPart::Eviction)),
                 }
             }
         }
