@@ -19,7 +19,7 @@ const MEASURED_MINUTES: u32 = 2;
 /// 30 s, and the time for the step that follows on a busy machine.
 const NOTICE_LIMIT: Duration = Duration::from_secs(40);
 /// The states of one running cluster of three each. The suite's own cluster is the healthy one.
-const RUNNING: [&str; 5] = ["stopped", "crashing", "unreachable", "pods-refused", "update-refused"];
+const RUNNING: [&str; 5] = ["stopped", "pods-refused", "crashing", "update-refused", "unreachable"];
 /// The states of new clusters, with their number and the resource of which the namespace allows none.
 const NEW: [(&str, usize, &str); 3] =
     [("empty", 70, ""), ("first-pod-refused", 12, "pods"), ("claim-refused", 12, "persistentvolumeclaims")];
@@ -51,11 +51,10 @@ async fn forbid(site: &Cluster, resource: &str) -> Result<()> {
 }
 
 async fn enter_states(sites: &BTreeMap<&str, Cluster>) -> Result<()> {
-    for state in RUNNING {
-        sites[state].apply(&beside(NAME, 3, json!({"size": "256Mi"}))).await?;
-    }
+    // Two cores cannot start all of these clusters at once within the time limit of one.
     for state in RUNNING {
         let site = &sites[state];
+        site.apply(&beside(NAME, 3, json!({"size": "256Mi"}))).await?;
         up(site, NAME).await?;
         match state {
             "stopped" => site.scale(0).await?,
