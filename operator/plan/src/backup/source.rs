@@ -38,8 +38,11 @@ impl BackupSource {
         }
         let status = resource.status.clone().unwrap_or_default();
         let holds = |kind: &str| status.condition(kind).is_some_and(|found| found.status == ConditionStatus::True);
-        if !holds("Available") {
-            let is_starting = status.condition("Writable").is_none_or(|found| {
+        let writable = status.condition("Writable");
+        // The first member answers the operator's reads before it is activated, but refuses the archiver.
+        let is_inactive = writable.is_some_and(|found| found.reason == ConditionReason::Bootstrapping);
+        if !holds("Available") || is_inactive {
+            let is_starting = writable.is_none_or(|found| {
                 found.reason == ConditionReason::Bootstrapping || found.reason == ConditionReason::Starting
             });
             if is_starting && !holds("Stalled") {

@@ -49,7 +49,9 @@ fn interrupted(facts: &StatusFacts<'_>, reason: Reason, why: impl std::fmt::Disp
     });
     // A cluster that has never served is starting, not interrupted. Its members take a while to become ready.
     let mut pods = facts.view.records.values().filter_map(|record| record.pod.as_ref());
-    let is_starting = before.is_some_and(|c| {
+    let observed = facts.input.observed;
+    let is_new = observed.records.is_empty() && observed.objects.bootstrapped.is_none();
+    let is_starting = before.map_or(is_new, |c| {
         [Reason::Bootstrapping, Reason::Recovering, Reason::ScaledToZero, Reason::Starting]
             .iter()
             .any(|reason| c.reason == *reason)

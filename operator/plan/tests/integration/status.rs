@@ -245,6 +245,16 @@ fn a_scale_out_that_adds_learners_but_no_voter_is_reported_as_stalled() {
 }
 
 #[test]
+fn a_new_cluster_reports_no_interruption_before_it_serves() {
+    let (mut world, mut status) = (World::new(3), ConsistentClusterStatus::default());
+    for _ in 0..30 {
+        status = advance(&mut world, &status);
+        let writable = reason(&status, "Writable");
+        assert!(["False Starting", "False Bootstrapping", "True WritesAccepted"].contains(&&*writable), "{writable}");
+    }
+}
+
+#[test]
 fn missing_leader_is_reported_as_a_fault_only_after_five_seconds() {
     let mut world = settled();
     let mut status = status_of(&world, None, None);

@@ -358,6 +358,15 @@ fn a_schedule_does_not_warn_of_a_cluster_that_is_starting() {
 }
 
 #[test]
+fn a_schedule_waits_until_the_first_member_is_activated() {
+    let conditions = [("Available", "True", "QuorumHealthy"), ("Writable", "False", "Bootstrapping")].map(|(kind, status, reason)| {
+        json!({"type": kind, "status": status, "reason": reason, "message": "", "lastTransitionTime": START})
+    });
+    let cluster = json!({"metadata": {"name": "orders"}, "spec": {}, "status": {"conditions": conditions}});
+    assert_eq!(BackupSource::of(&from_value(cluster).unwrap(), None).unwrap_err().reason, BackupProblem::IN_PROGRESS);
+}
+
+#[test]
 fn a_schedule_warns_once_that_its_folder_holds_the_data_of_another_cluster() {
     let mut rig = ScheduleRig::started(verified());
     assert_eq!(warnings(&mut rig).len(), 0);
