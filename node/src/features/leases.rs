@@ -189,10 +189,10 @@ impl LeaseService {
     }
 
     fn with_locks(&self, addresses: &HashMap<i64, String>) -> HashMap<i64, String> {
-        let overview = self.0.manager.handle.overview();
+        let view = self.0.manager.handle.view();
         // A lease for locks has few keys.
         let has_lock =
-            |id: i64| overview.leases().keys(id).take(16).any(|key| HolderLimit::stated_by(key, id).is_some());
+            |id: i64| view.leased_keys().of(id).take(16).any(|key| HolderLimit::stated_by(key, id).is_some());
         addresses.iter().filter(|(id, _)| has_lock(**id)).map(|(id, address)| (*id, address.clone())).collect()
     }
 

@@ -131,7 +131,7 @@ pub use model::version::{KeyValue, KeyValueFields, VERSION_OVERHEAD_BYTES};
 pub use snapshot::{RestoreError, Restorer, RunEnd, SnapshotChunks};
 pub use storage::catalog::Catalog;
 pub use storage::catalog::records::CheckMark;
-pub use storage::leases::Leases;
+pub use storage::leases::{LeasedKeys, Leases};
 pub use view::{Events, HashKv, Overview, View};
 
 pub use model::command::pending_write;

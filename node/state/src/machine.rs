@@ -17,6 +17,7 @@ pub use crate::rules::compaction::COMPACTION_STEP;
 use crate::rules::execute::{Executed, authorize_and_execute};
 use crate::snapshot::{self, RestoreError, Restorer};
 use crate::storage::catalog::Catalog;
+use crate::storage::leases::LeasedKeys;
 use crate::storage::state::State;
 use crate::storage::store::{Store, TreeStore};
 use crate::view::{Overview, StoreSummary, View};
@@ -101,6 +102,9 @@ impl<S: Store> Machine<S> {
     /// Returns a view without the keys.
     pub fn overview(&self) -> Overview {
         let State { applied_index, applied_term, revision, compact_revision, hash, size_bytes, .. } = self.state;
+        // An overview always exists, so every write copies what it changes of the data that they share. Only
+        // permission checks can read the leased keys of an overview.
+        let checks_permissions = self.catalog().auth().is_enabled();
         View::of(State {
             store: StoreSummary { compacted_tombstone_bytes: self.state.store.compacted_tombstone_bytes() },
             applied_index,
@@ -112,6 +116,7 @@ impl<S: Store> Machine<S> {
             cluster_version: self.state.cluster_version,
             alarms: self.state.alarms.clone(),
             leases: self.state.leases.clone(),
+            leased_keys: if checks_permissions { self.state.leased_keys.clone() } else { LeasedKeys::default() },
             catalog: self.state.catalog.clone(),
         })
     }

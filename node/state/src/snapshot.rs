@@ -37,7 +37,7 @@ use crate::model::lease::{LEASE_BYTES, Lease};
 use crate::model::version::{ChangePosition, KeyValue, KeyValueFields, VERSION_OVERHEAD_BYTES};
 use crate::storage::catalog;
 use crate::storage::catalog::Catalog;
-use crate::storage::leases::Leases;
+use crate::storage::leases::{LeasedKeys, Leases};
 use crate::storage::state::{ALARMS_MAX, State};
 use crate::storage::store::{Loader, Store, TreeStore};
 use crate::view::View;
@@ -867,19 +867,20 @@ impl Merge {
         mut self,
         hash: u64,
         size_bytes: u64,
-        mut leases: Leases,
+        leases: Leases,
         catalog: Catalog,
     ) -> Result<(State<TreeStore>, Bytes), RestoreError> {
         while let Some(change) = self.changes.next() {
             self.add(change)?;
         }
         self.end_key();
+        let mut leased_keys = LeasedKeys::default();
         // Inserting in the order of the index avoids most cache misses.
         self.leased.sort_by_cached_key(KeyValue::lease);
         for version in &self.leased {
             let id = version.lease();
             leases.get(id).ok_or(RestoreError::Lease { id })?;
-            leases.move_key(version.key(), 0, id);
+            leased_keys.move_key(version.key(), 0, id);
         }
         let hash = leases.iter().fold(hash, |hash, (id, lease)| hash.wrapping_add(lease.hash(id)));
         let hash = catalog.entries().fold(hash, |hash, (key, value)| hash.wrapping_add(hash::of_entry(key, value)));
@@ -897,6 +898,7 @@ impl Merge {
             cluster_version: header.cluster_version,
             alarms: header.alarms,
             leases,
+            leased_keys,
             catalog,
         };
         let promises = [("size", header.size_bytes, state.size_bytes), ("state hash", header.hash, state.whole_hash())];

@@ -8,7 +8,7 @@ use futures::{Stream, StreamExt};
 use quorate_member::LeaseTime;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::lease_server::Lease;
-use quorate_state::{Command, Feature, KeyAccess, Overview, StateError};
+use quorate_state::{Command, Feature, KeyAccess, Overview, StateError, View};
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -130,10 +130,10 @@ impl Lease for Call<LeaseApi> {
         }
         let id = request.into_inner().id;
         let (keys, is_foreign) = {
-            let overview = self.handle().overview();
-            let caller = overview.catalog().tenant(self.caller()).map(|tenant| tenant.name).unwrap_or_default();
-            let is_foreign = overview.catalog().lease_owner(id).is_some_and(|owner| *owner != caller[..]);
-            (overview.leases().keys(id).take(COUNTED_KEYS_MAX).count() as u64, is_foreign)
+            let view = self.handle().view();
+            let caller = view.catalog().tenant(self.caller()).map(|tenant| tenant.name).unwrap_or_default();
+            let is_foreign = view.catalog().lease_owner(id).is_some_and(|owner| *owner != caller[..]);
+            (view.leased_keys().of(id).take(COUNTED_KEYS_MAX).count() as u64, is_foreign)
         };
         let revoked = self.writes.propose(&self.requester, &Command::LeaseRevoke { id }).await?;
         self.note(|record| (record.keys_in_result, record.is_foreign_lease) = (keys, is_foreign));
@@ -165,19 +165,23 @@ impl Lease for Call<LeaseApi> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let time = self.leases.ask(LeaseRequest::TimeToLive(id)).await.map_err(status::of_call)?;
-        let overview = if keys && time.is_some() {
-            self.handle().linearizable_overview().await.map_err(status::of_call)?
+        let (revision, keys) = if keys {
+            let view = match time {
+                Some(_) => self.handle().linearizable_view().await.map_err(status::of_call)?,
+                None => self.handle().view(),
+            };
+            self.authorize(&view, |rights| rights.lease(KeyAccess::Read, id)).await?;
+            let is_brief = view.leased_keys().of(id).nth(BRIEF_LIST_MAX).is_none();
+            let list = move |view: &Arc<View>| Ok(view.leased_keys().of(id).cloned().collect::<Vec<_>>());
+            (view.revision(), self.writes.scans.run(self.caller(), is_brief, &view, list).await?)
         } else {
-            self.handle().overview()
+            let overview = self.handle().overview();
+            self.authorize(&overview, |_| Ok(())).await?;
+            (overview.revision(), Vec::new())
         };
-        self.authorize(&overview, |rights| if keys { rights.lease(KeyAccess::Read, id) } else { Ok(()) }).await?;
         let LeaseTime { remaining, granted } = time.unwrap_or(LeaseTime { remaining: TTL_OF_NONE, granted: 0 });
-        let listed = if keys { usize::MAX } else { 0 };
-        let is_brief = overview.leases().keys(id).take(listed).nth(BRIEF_LIST_MAX).is_none();
-        let list = move |state: &Arc<Overview>| Ok(state.leases().keys(id).take(listed).cloned().collect());
-        let keys = self.writes.scans.run(self.caller(), is_brief, &overview, list).await?;
         Ok(Response::new(pb::LeaseTimeToLiveResponse {
-            header: Some(self.header(overview.revision())),
+            header: Some(self.header(revision)),
             id,
             ttl: remaining,
             granted_ttl: granted,

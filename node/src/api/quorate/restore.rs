@@ -88,7 +88,7 @@ impl Call<RestoreApi> {
             revision: view.revision(),
             keys: view.count(&KeyRange::all(), view.revision()).map_err(status::of_state)? as u64,
             leases: view.leases().len().saturating_sub(1) as u64,
-            leased_keys: view.leases().key_count() as u64,
+            leased_keys: view.leased_keys().count() as u64,
             auth_enabled: auth.is_enabled(),
             auth_in_use: auth.is_in_use(),
             users: auth.user_names().cloned().collect(),

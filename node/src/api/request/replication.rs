@@ -113,7 +113,8 @@ impl WritePath {
             let has_headers =
                 requested.policy.is_some() || requested.timeout.is_some() || requested.on_timeout.is_some();
             let terms = write_terms(&overview, requested)?;
-            let terms = terms.filter(|_| has_headers || !is_lock_recipe(&command, overview.leases()));
+            let lease_of = |key: &[u8]| self.handle.view().get(key).map(|kv| kv.lease());
+            let terms = terms.filter(|_| has_headers || !is_lock_recipe(&command, lease_of));
             (guards::guarded(&overview, command, guard)?, terms)
         };
         match self.write_on(requester, &command, terms, began).await? {

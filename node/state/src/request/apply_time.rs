@@ -149,7 +149,7 @@ impl View {
                 fence.line().iter().for_each(|queue| weight.add_range(self, queue, 1));
             }
             Command::LeaseRevoke { id } => {
-                let keys = self.leases().keys(*id).take(WEIGHT_IN_PROGRESS_MAX as usize / KEY_WEIGHT);
+                let keys = self.leased_keys().of(*id).take(WEIGHT_IN_PROGRESS_MAX as usize / KEY_WEIGHT);
                 weight.found = keys.count() * KEY_WEIGHT;
             }
             _ => {}

@@ -130,7 +130,7 @@ impl<S: Store> State<S> {
             self.hold(HoldingKind::ClosedSession, &lease.to_be_bytes(), b"", 0);
         }
         for lease in self.lease_ids(HoldingKind::Lease, &tenant) {
-            if self.catalog.has_session(lease) || self.leases.keys(lease).next().is_some() {
+            if self.catalog.has_session(lease) || self.leased_keys.of(lease).next().is_some() {
                 self.release(HoldingKind::Lease, &lease.to_be_bytes());
             } else if self.leases.get(lease).is_some() {
                 self.forget_lease(lease);

@@ -59,6 +59,7 @@ impl<S: Store> State<S> {
         self.release(HoldingKind::ClosedSession, &id.to_be_bytes());
         self.forget_remainder(id);
         self.discard_upload(id);
+        assert!(self.leased_keys.of(id).next().is_none(), "a lease's keys are deleted before the lease");
         let lease = self.leases.remove(id).expect("the caller has checked that the lease exists");
         self.hash = self.hash.wrapping_sub(lease.hash(id));
         self.size_bytes -= LEASE_BYTES;

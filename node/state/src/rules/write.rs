@@ -185,7 +185,7 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
             version: prev.as_ref().map_or(0, |prev| prev.version()) + 1,
             lease: prev.as_ref().filter(|_| put.ignore_lease).map_or(put.lease, |prev| prev.lease()),
         };
-        self.state.leases.move_key(fields.key, lease_before, fields.lease);
+        self.state.leased_keys.move_key(fields.key, lease_before, fields.lease);
         let version = match &prev {
             Some(prev) if put.ignore_value => prev.with_same_value(fields),
             Some(_) | None => KeyValue::new(fields),
@@ -211,7 +211,7 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
         if self.state.leases.get(id).is_none() {
             return Err(StateError::LeaseNotFound);
         }
-        let keys: Vec<Bytes> = self.state.leases.keys(id).cloned().collect();
+        let keys: Vec<Bytes> = self.state.leased_keys.of(id).cloned().collect();
         for key in keys {
             let newest = self.state.living(&key).expect("a key that is attached to a lease exists").clone();
             self.add_tombstone(&newest);
@@ -222,7 +222,7 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
 
     /// Appends a tombstone for a live key.
     fn add_tombstone(&mut self, kv: &KeyValue) {
-        self.state.leases.move_key(kv.key(), kv.lease(), 0);
+        self.state.leased_keys.move_key(kv.key(), kv.lease(), 0);
         let tombstone = KeyValueFields {
             key: kv.key(),
             mod_revision: self.main,

@@ -9,13 +9,9 @@ use imbl::{OrdMap, OrdSet};
 use crate::model::lease::Lease;
 
 /// All leases at one applied index. Cloning takes O(1).
-///
-/// # Invariants
-/// - The newest version of a key names a lease if and only if `keys` holds that pair, and the lease is in `by_id`.
 #[derive(Clone, Default, Debug)]
 pub struct Leases {
     by_id: OrdMap<i64, Lease>,
-    keys: OrdSet<(i64, Bytes)>,
 }
 
 impl Leases {
@@ -31,24 +27,9 @@ impl Leases {
         self.by_id.is_empty()
     }
 
-    /// The number of keys that are attached to any lease.
-    pub fn key_count(&self) -> usize {
-        self.keys.len()
-    }
-
     /// All leases in ascending order of their IDs.
     pub fn iter(&self) -> impl Iterator<Item = (i64, Lease)> + '_ {
         self.by_id.iter().map(|(id, lease)| (*id, *lease))
-    }
-
-    /// The keys that belong to a lease, ascending.
-    pub fn keys(&self, id: i64) -> impl Iterator<Item = &Bytes> {
-        self.keys_from(id, Bytes::new())
-    }
-
-    pub(crate) fn keys_from(&self, id: i64, first: Bytes) -> impl Iterator<Item = &Bytes> {
-        let from = Bound::Included((id, first));
-        self.keys.range((from, Bound::Unbounded)).take_while(move |(lease, _)| *lease == id).map(|(_, key)| key)
     }
 
     /// The leases that changed since `before`, with `None` for a removed lease. The cost is proportional to the number
@@ -71,10 +52,34 @@ impl Leases {
         self.by_id.insert(id, lease)
     }
 
-    /// Removes a lease whose keys have already been deleted.
     pub(crate) fn remove(&mut self, id: i64) -> Option<Lease> {
-        assert!(self.keys(id).next().is_none(), "a lease's keys are deleted before the lease");
         self.by_id.remove(&id)
+    }
+}
+
+/// The keys that are attached to each lease. Cloning takes O(1).
+///
+/// # Invariants
+/// - The newest version of a key names a lease if and only if `keys` holds that pair, and the lease exists.
+#[derive(Clone, Default, Debug)]
+pub struct LeasedKeys {
+    keys: OrdSet<(i64, Bytes)>,
+}
+
+impl LeasedKeys {
+    /// The number of keys that are attached to any lease.
+    pub fn count(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// The keys that belong to a lease, ascending.
+    pub fn of(&self, id: i64) -> impl Iterator<Item = &Bytes> {
+        self.starting_at(id, Bytes::new())
+    }
+
+    pub(crate) fn starting_at(&self, id: i64, first: Bytes) -> impl Iterator<Item = &Bytes> {
+        let from = Bound::Included((id, first));
+        self.keys.range((from, Bound::Unbounded)).take_while(move |(lease, _)| *lease == id).map(|(_, key)| key)
     }
 
     /// Moves a key from lease `before` to lease `after`. 0 means no lease.

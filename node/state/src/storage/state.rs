@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::catalog;
 use super::catalog::{Catalog, Table};
-use super::leases::Leases;
+use super::leases::{LeasedKeys, Leases};
 use super::store::Store;
 use crate::model::cluster_version::{ClusterVersion, Feature};
 use crate::model::error::StateError;
@@ -46,6 +46,8 @@ pub(crate) struct State<S> {
     /// Members for which an administrator has raised the NOSPACE alarm.
     pub alarms: BTreeSet<u64>,
     pub leases: Leases,
+    /// Empty in an overview while authentication is disabled.
+    pub leased_keys: LeasedKeys,
     pub catalog: Catalog,
 }
 
@@ -69,6 +71,7 @@ impl<S: Store> State<S> {
             cluster_version: ClusterVersion::default(),
             alarms: BTreeSet::new(),
             leases: Leases::default(),
+            leased_keys: LeasedKeys::default(),
             catalog: Catalog::default(),
         }
     }

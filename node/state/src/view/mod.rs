@@ -18,7 +18,7 @@ use crate::model::version::KeyValue;
 use crate::rules::auth::rights::Rights;
 use crate::rules::read::read_counted;
 use crate::storage::catalog::Catalog;
-use crate::storage::leases::Leases;
+use crate::storage::leases::{LeasedKeys, Leases};
 use crate::storage::state::State;
 use crate::storage::store::{Store, TreeStore};
 
@@ -132,7 +132,6 @@ impl<S> View<S> {
         self.state.alarms.iter().copied()
     }
 
-    /// All leases and their keys.
     pub fn leases(&self) -> &Leases {
         &self.state.leases
     }
@@ -144,6 +143,10 @@ impl<S> View<S> {
 }
 
 impl<S: Store> View<S> {
+    pub fn leased_keys(&self) -> &LeasedKeys {
+        &self.state.leased_keys
+    }
+
     /// Whether compacted versions still occupy memory. They are freed incrementally as further entries are applied.
     pub fn compaction_pending(&self) -> bool {
         self.state.compaction_pending()

@@ -24,7 +24,7 @@ fn assert_same_reads(rng: &mut Rng, view: &View, model: &Model) {
     assert!(view.catalog().pending_writes(0).eq(model.pending.clone()), "pending writes differ");
     assert!(view.leases().iter().eq(model.leases.iter().map(|(id, lease)| (*id, *lease))));
     for id in 1..=3 {
-        assert!(view.leases().keys(id).eq(&model.keys_of(id)), "lease {id}");
+        assert!(view.leased_keys().of(id).eq(&model.keys_of(id)), "lease {id}");
         assert_eq!(view.catalog().lease_remainder(id), model.remainders.0.get(&id).copied(), "lease {id}");
     }
     for _ in 0..6 {

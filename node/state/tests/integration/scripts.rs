@@ -99,7 +99,7 @@ fn step(machine: &mut Machine, lines: &[&str]) -> String {
         "leases" => {
             let mut out = String::new();
             for (id, lease) in view.leases().iter() {
-                let keys: Vec<_> = view.leases().keys(id).map(|key| String::from_utf8_lossy(key)).collect();
+                let keys: Vec<_> = view.leased_keys().of(id).map(|key| String::from_utf8_lossy(key)).collect();
                 let left = view.catalog().lease_remainder(id).map(|left| format!(" left {left}")).unwrap_or_default();
                 let keys = if keys.is_empty() { String::new() } else { format!(" keys {}", keys.join(" ")) };
                 writeln!(out, "{id}: ttl {} granted at {}{left}{keys}", lease.ttl, lease.granted_at).unwrap();

@@ -52,7 +52,7 @@ fn queue_of(view: &View, name: Bytes) -> Result<LockQueue, Status> {
 fn queues(view: &View, caller: &Caller, prefix: &[u8]) -> Result<Vec<LockQueue>, Status> {
     let (rights, mut names) = (view.rights(caller).map_err(status::of_auth)?, BTreeSet::new());
     for (id, _) in view.leases().iter() {
-        for key in view.leases().keys(id).filter(|key| HolderLimit::stated_by(key, id).is_some()) {
+        for key in view.leased_keys().of(id).filter(|key| HolderLimit::stated_by(key, id).is_some()) {
             let end = key.iter().rposition(|byte| *byte == b'/').filter(|end| key[..=*end].starts_with(prefix));
             names.extend(end.map(|end| key.slice(..end)));
         }

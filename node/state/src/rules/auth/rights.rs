@@ -17,13 +17,14 @@ use crate::model::transaction::TransactionCommand;
 use crate::storage::catalog::Catalog;
 use crate::storage::catalog::auth::AuthStore;
 use crate::storage::catalog::key_intervals::{IntervalEnd, KeyIntervals};
-use crate::storage::leases::Leases;
+use crate::storage::leases::LeasedKeys;
 use crate::storage::state::State;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Rights<'a> {
     store: &'a AuthStore,
-    leases: &'a Leases,
+    /// May be incomplete if `roles` is `None`.
+    leased_keys: &'a LeasedKeys,
     /// The catalog that records the owners of leases, or `None` if the cluster version does not protect them.
     owners: Option<&'a Catalog>,
     caller: &'a Caller,
@@ -50,7 +51,8 @@ impl<S> State<S> {
             Caller::Delegated { roles } => Some(roles),
         };
         let owners = self.require(Feature::LeaseOwners).is_ok().then_some(&self.catalog);
-        Ok(Rights { store, leases: &self.leases, owners, caller, roles: roles.filter(|roles| !roles.contains(ROOT)) })
+        let roles = roles.filter(|roles| !roles.contains(ROOT));
+        Ok(Rights { store, leased_keys: &self.leased_keys, owners, caller, roles })
     }
 
     /// Checks that the caller may read the keys in a response. Authorizing the request is not enough. A retry finds its
@@ -149,10 +151,10 @@ impl Rights<'_> {
         }
         // After a permitted key, skip all other keys in the same permitted interval. This keeps the check cheap for a
         // lease with many keys.
-        let mut next = self.leases.keys(id).next();
+        let mut next = self.leased_keys.of(id).next();
         while let Some(key) = next {
             next = match self.reach(access, key).ok_or(AuthError::PermissionDenied)? {
-                IntervalEnd::Before(end) => self.leases.keys_from(id, end.clone()).next(),
+                IntervalEnd::Before(end) => self.leased_keys.starting_at(id, end.clone()).next(),
                 IntervalEnd::Unbounded => None,
             };
         }

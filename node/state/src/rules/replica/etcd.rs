@@ -49,7 +49,7 @@ impl<S: Store> State<S> {
         change.granted_leases.iter().for_each(|(id, ttl)| self.put_etcd_lease(*id, *ttl));
         let events = self.write_etcd_revision(change.revision, &last_events);
         for &id in &change.ended_leases {
-            if self.leases.get(id).is_some() && self.leases.keys(id).next().is_none() {
+            if self.leases.get(id).is_some() && self.leased_keys.of(id).next().is_none() {
                 self.forget_lease(id);
             }
         }
@@ -131,7 +131,7 @@ impl<S: Store> State<S> {
         if self.leases.get(kv.lease()).is_none() {
             self.put_etcd_lease(kv.lease(), UNKNOWN_TTL);
         }
-        self.leases.move_key(kv.key(), lease_before, kv.lease());
+        self.leased_keys.move_key(kv.key(), lease_before, kv.lease());
     }
 
     /// Grants a lease or changes its TTL. The ID 0 stands for no lease, and is ignored.

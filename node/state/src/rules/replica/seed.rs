@@ -138,10 +138,11 @@ impl<S: Store> State<S> {
                 seed.set_entry(table, key, Some(value.clone()));
             }
         }
-        let State { store, revision, compact_revision, hash, size_bytes, leases, catalog, .. } = seed;
+        let State { store, revision, compact_revision, hash, size_bytes, leases, leased_keys, catalog, .. } = seed;
         self.store = S::load(store.versions(None).cloned(), store.first_change(), store.pruned_changes());
         (self.revision, self.compact_revision) = (revision, compact_revision);
-        (self.hash, self.size_bytes, self.leases, self.catalog) = (hash, size_bytes, leases, catalog);
+        (self.hash, self.size_bytes, self.catalog) = (hash, size_bytes, catalog);
+        (self.leases, self.leased_keys) = (leases, leased_keys);
         etcd_users.iter().for_each(|users| self.replace_users(users));
     }
 }

@@ -20,7 +20,7 @@ use crate::storage::catalog::history::{
 };
 use crate::storage::catalog::transaction::export::describe_transactions;
 use crate::storage::catalog::{Table, entry_bytes};
-use crate::storage::leases::Leases;
+use crate::storage::leases::{LeasedKeys, Leases};
 use crate::storage::state::{BUMPED_REVISION_MAX, State};
 use crate::storage::store::Store;
 
@@ -125,7 +125,7 @@ impl<S: Store> State<S> {
 
     /// Rebuilds the store, the leases, the hash and the size. `keys` must be sorted.
     fn replace_keys(&mut self, mut keys: Vec<KeyValue>, leases: &BTreeMap<i64, i64>) {
-        (self.hash, self.size_bytes, self.leases) = (0, 0, Leases::default());
+        (self.hash, self.size_bytes, self.leases, self.leased_keys) = (0, 0, Leases::default(), LeasedKeys::default());
         for (key, value) in self.catalog.entries() {
             self.hash = self.hash.wrapping_add(hash::of_entry(key, value));
             self.size_bytes += entry_bytes(key, value);
@@ -141,7 +141,7 @@ impl<S: Store> State<S> {
             // version.
             *kv = kv.with_same_value(KeyValueFields { sub_revision: position, ..kv.fields() });
             self.account(kv);
-            self.leases.move_key(kv.key(), 0, kv.lease());
+            self.leased_keys.move_key(kv.key(), 0, kv.lease());
         }
         self.store = S::load(keys.into_iter(), None, 0);
     }

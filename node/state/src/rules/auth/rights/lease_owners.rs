@@ -69,7 +69,7 @@ impl<'a> Rights<'a> {
     }
 
     fn has_keys(self, id: i64) -> bool {
-        self.leases.keys(id).next().is_some()
+        self.leased_keys.of(id).next().is_some()
     }
 
     /// A lease that no user was granted belongs to the user of its session.
