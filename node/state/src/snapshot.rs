@@ -23,7 +23,7 @@
 //! it has been compacted. A tombstone is dropped if its own change has been compacted. The run header records how far
 //! compaction had progressed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
 use std::vec::IntoIter;
 
@@ -811,15 +811,15 @@ struct Merge {
     hash: u64,
     size_bytes: u64,
     pruned: usize,
-    /// The newest version of each key that is attached to a lease.
-    leased: Vec<KeyValue>,
+    /// The keys of each lease, ascending. They are copied while their versions are in the processor's cache.
+    leased: BTreeMap<i64, Vec<Bytes>>,
 }
 
 impl Merge {
     fn new(header: RunHeader, changes: Vec<KeyValue>) -> Merge {
         let loader = Loader::new(header.first_change);
         let changes = changes.into_iter().peekable();
-        Merge { header, changes, group: Vec::new(), loader, hash: 0, size_bytes: 0, pruned: 0, leased: Vec::new() }
+        Merge { header, changes, group: Vec::new(), loader, hash: 0, size_bytes: 0, pruned: 0, leased: BTreeMap::new() }
     }
 
     fn push(&mut self, version: KeyValue) -> Result<(), RestoreError> {
@@ -857,7 +857,7 @@ impl Merge {
             self.pruned += usize::from(first <= at && at < self.header.first_unpruned);
             // No separate check for a deleted key is needed, because a tombstone has no lease.
             if versions.peek().is_none() && version.lease() != 0 {
-                self.leased.push(version.clone());
+                self.leased.entry(version.lease()).or_insert_with(|| Vec::with_capacity(1)).push(version.copy_key());
             }
             self.loader.push(version);
         }
@@ -876,11 +876,9 @@ impl Merge {
         self.end_key();
         let mut leased_keys = LeasedKeys::default();
         // Inserting in the order of the index avoids most cache misses.
-        self.leased.sort_by_cached_key(KeyValue::lease);
-        for version in &self.leased {
-            let id = version.lease();
+        for (id, keys) in self.leased {
             leases.get(id).ok_or(RestoreError::Lease { id })?;
-            leased_keys.move_key(version.key(), 0, id);
+            keys.into_iter().for_each(|key| leased_keys.attach(id, key));
         }
         let hash = leases.iter().fold(hash, |hash, (id, lease)| hash.wrapping_add(lease.hash(id)));
         let hash = catalog.entries().fold(hash, |hash, (key, value)| hash.wrapping_add(hash::of_entry(key, value)));

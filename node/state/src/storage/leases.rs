@@ -82,6 +82,10 @@ impl LeasedKeys {
         self.keys.range((from, Bound::Unbounded)).take_while(move |(lease, _)| *lease == id).map(|(_, key)| key)
     }
 
+    pub(crate) fn attach(&mut self, id: i64, key: Bytes) {
+        self.keys.insert((id, key));
+    }
+
     /// Moves a key from lease `before` to lease `after`. 0 means no lease.
     pub(crate) fn move_key(&mut self, key: &[u8], before: i64, after: i64) {
         if before == after {
@@ -91,7 +95,7 @@ impl LeasedKeys {
             self.keys.remove(&(before, Bytes::copy_from_slice(key)));
         }
         if after != 0 {
-            self.keys.insert((after, Bytes::copy_from_slice(key)));
+            self.attach(after, Bytes::copy_from_slice(key));
         }
     }
 }
