@@ -185,6 +185,7 @@ fn replicas_and_demoted_clusters_reject_writes_but_accept_settings() {
     replica.follow(&primary, None).unwrap();
     assert_eq!(replica.run(put("a", 0)), refusal(AwaitsSeed));
     replica.seed(primary.identity(), &primary.machine, false).unwrap();
+    assert!(replica.machine.view().leased_keys().of(7).eq(primary.machine.view().leased_keys().of(7)));
     primary.demote(2);
     let granted_at = primary.machine.view().leases().get(7).unwrap().granted_at;
     for (site, refused) in [(&mut primary, IsFenced), (&mut replica, IsReplica)] {

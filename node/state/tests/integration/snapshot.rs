@@ -203,6 +203,9 @@ fn chain_and_machine(seed: u64) -> (Chain, Machine) {
             assert_eq!(restored.state_hash(), machine.state_hash(), "seed {seed} at {index}");
             assert_eq!(restored.view().hash_kv(0), machine.view().hash_kv(0));
             assert!(restored.view().snapshot_chunks(b"").eq(machine.view().snapshot_chunks(b"")));
+            for (id, _) in machine.view().leases().iter() {
+                assert!(restored.view().leased_keys().of(id).eq(machine.view().leased_keys().of(id)));
+            }
             if rng.one_in(2) {
                 // Continue with the restored machine, which must behave like the original.
                 std::mem::swap(&mut machine, &mut restored);

@@ -64,6 +64,15 @@ fn uses(machine: &Machine, user: &'static str, key: &'static str) -> String {
 }
 
 #[test]
+fn keys_that_were_attached_without_authentication_protect_their_lease() {
+    let mut machine = after(cluster(ClusterVersion::SUPPORTED), "root", Command::Auth(AuthCommand::Disable));
+    apply(&mut machine, GRANT).unwrap();
+    apply(&mut machine, attach("a/k")).unwrap();
+    manage(&mut machine, &[AuthCommand::Enable]);
+    assert_eq!([uses(&machine, OWNER, "a/k"), uses(&machine, "c", "c/k")], [EVERYTHING, ""]);
+}
+
+#[test]
 fn users_share_a_lease_only_for_common_keys_and_never_share_a_session() {
     let empty = after(cluster(ClusterVersion::SUPPORTED), OWNER, GRANT);
     let lock = after(empty.clone(), OWNER, attach("shared/lock"));
