@@ -134,9 +134,7 @@ impl StateTurn<'_> {
     /// See [`Machine::apply`].
     pub fn apply(&mut self, index: u64, term: u64, command: Option<&Command>) -> Applied {
         if let Some(live) = &mut self.live {
-            // A step of compaction is bounded. On a clone, it would copy a tree path for nearly every version it frees.
-            let is_brief =
-                command.is_none_or(|command| command.is_brief() || matches!(command, Command::Compact { .. }));
+            let is_brief = command.is_none_or(|command| command.is_brief() || is_bounded(command));
             if is_brief && self.shared.waiting.load(Ordering::Relaxed) == 0 {
                 return live.machine.apply(index, term, command);
             }
@@ -178,6 +176,18 @@ impl StateTurn<'_> {
     }
 }
 
+/// Whether the command changes many keys, but few enough that a reader can wait for it. On a clone of the state, it
+/// would copy a tree path for nearly every key.
+fn is_bounded(command: &Command) -> bool {
+    match command {
+        Command::As { command, .. } => is_bounded(command),
+        Command::Guarded { guard, write } => guard.fence.is_none() && is_bounded(write),
+        Command::Txn(txn) => txn.is_bounded(),
+        Command::Compact { .. } => true,
+        _ => false,
+    }
+}
+
 const THERE: &str = "a batch of changes holds either the state lock or a clone of the state";
 
 #[cfg(test)]
@@ -185,7 +195,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::model::kv::{DeleteRange, KeyRange, Put};
+    use crate::model::kv::{DeleteRange, KeyRange, Put, Txn, TxnOp};
 
     fn put(key: &str, value: &str) -> Command {
         let (key, value) = (Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(value.as_bytes()));
@@ -250,6 +260,18 @@ mod tests {
         changes.apply(1_001, 1, Some(&Command::Compact { revision: 1_000 }));
         changes.apply(1_002, 1, Some(&put("a", "2")));
         assert!(changes.machine().compaction_pending() && changes.aside.is_none());
+    }
+
+    #[test]
+    fn only_a_bounded_transaction_changes_the_state_in_place() {
+        for (puts, bytes, is_in_place) in [(128, 1_000, true), (129, 1, false), (17, 16_000, false), (17, 0, false)] {
+            let put = Put { value: vec![0; bytes].into(), ignore_value: bytes == 0, ..Put::default() };
+            let success = (0..puts).map(|key| TxnOp::Put(Put { key: vec![key].into(), ..put.clone() })).collect();
+            let mut writer = StateWriter::new(Machine::new());
+            let mut changes = writer.turn();
+            changes.apply(1, 1, Some(&Command::Txn(Txn { success, ..Txn::default() })));
+            assert_eq!(changes.aside.is_none(), is_in_place, "{puts} puts of {bytes} bytes");
+        }
     }
 
     #[test]

@@ -14,6 +14,10 @@ pub const FROM_KEY: &[u8] = b"\0";
 const BRIEF_MAX: usize = 16;
 /// The maximum size of a value in a write that counts as fast to apply.
 const BRIEF_BYTES_MAX: usize = 64 << 10;
+/// The maximum number of compares and operations in a bounded transaction.
+const BOUNDED_MAX: usize = 128;
+/// The maximum number of bytes that a bounded transaction adds to the state.
+const BOUNDED_BYTES_MAX: u64 = 256 << 10;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Put {
@@ -225,12 +229,22 @@ impl Txn {
     }
 
     pub(crate) fn is_brief(&self) -> bool {
+        self.has_only_brief_steps(BRIEF_MAX)
+    }
+
+    /// Whether applying the transaction takes about as long as a step of compaction at most.
+    pub(crate) fn is_bounded(&self) -> bool {
+        // A put that keeps its value hashes that value, which may have any size.
+        self.has_only_brief_steps(BOUNDED_MAX) && self.growth(&|_| BOUNDED_BYTES_MAX) <= BOUNDED_BYTES_MAX
+    }
+
+    fn has_only_brief_steps(&self, steps_max: usize) -> bool {
         let is_brief = |op: &TxnOp| match op {
             TxnOp::Put(put) => put.is_brief(),
             TxnOp::Range(Range { range, .. }) | TxnOp::DeleteRange(DeleteRange { range, .. }) => range.is_one(),
             TxnOp::Txn(_) => false,
         };
-        self.compares.len() + self.success.len() + self.failure.len() <= BRIEF_MAX
+        self.compares.len() + self.success.len() + self.failure.len() <= steps_max
             && self.compares.iter().all(|compare| compare.range.is_one())
             && self.success.iter().chain(&self.failure).all(is_brief)
     }
