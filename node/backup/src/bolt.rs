@@ -48,6 +48,12 @@ pub trait BucketEntries: Send + Sync + std::fmt::Debug {
     /// Returns the lengths of the key and the value of entry `at`.
     fn lengths(&self, at: usize) -> (usize, usize);
 
+    /// Returns the sum of [`BucketEntries::lengths`].
+    fn total_length(&self, at: usize) -> usize {
+        let (key, value) = self.lengths(at);
+        key + value
+    }
+
     fn put_key(&self, at: usize, out: &mut BytesMut);
 
     fn put_value(&self, at: usize, out: &mut BytesMut);
@@ -111,8 +117,7 @@ impl Database {
         while entry < count {
             let (mut end, mut bytes) = (entry, PAGE_HEADER_BYTES);
             while end < count {
-                let (key, value) = self.buckets[bucket].entries.lengths(end);
-                let grown = bytes + ELEMENT_BYTES + key + value;
+                let grown = bytes + ELEMENT_BYTES + self.buckets[bucket].entries.total_length(end);
                 if end > entry && grown > LEAF_BYTES {
                     break;
                 }
@@ -159,8 +164,9 @@ impl Database {
     fn leaf(&self, page: &PagePlan) -> Bytes {
         let entries = &self.buckets[page.bucket].entries;
         let mut leaf = LeafPage::new(page.number, page.elements);
-        for entry in page.entry..page.entry + page.elements {
-            let (key, value) = entries.lengths(entry);
+        // The entries are scattered in memory. In a short loop of its own, the processor fetches several at once.
+        let lengths: Vec<_> = (page.entry..page.entry + page.elements).map(|entry| entries.lengths(entry)).collect();
+        for (entry, (key, value)) in (page.entry..).zip(lengths) {
             leaf.put(0, key, value, |out| {
                 entries.put_key(entry, out);
                 entries.put_value(entry, out);
@@ -282,7 +288,7 @@ fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xCBF2_9CE4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01B3))
 }
 
-fn to_u32(number: usize) -> u32 {
+pub fn to_u32(number: usize) -> u32 {
     u32::try_from(number).expect("an entry is smaller than 4 GiB")
 }
 

@@ -7,7 +7,7 @@ use quorate_proto::mvccpb;
 use quorate_state::{KeyValue, View};
 use ring::digest::{Context, SHA256};
 
-use crate::bolt::{Bucket, BucketEntries, Database};
+use crate::bolt::{Bucket, BucketEntries, Database, to_u32};
 use crate::extension::{self, BackupExtension};
 use crate::users;
 
@@ -38,7 +38,7 @@ pub struct Backup {
 impl Backup {
     /// Prepares a backup of `view`. This takes time proportional to the number of retained key versions.
     pub fn of(view: &View, extension: BackupExtension) -> Backup {
-        let keys = Versions(view.versions());
+        let keys = Versions::of(view);
         let leases = view.leases().iter().map(|(id, lease)| {
             let stored = SavedLease { id, ttl: lease.ttl, remaining_ttl: 0 };
             (id.to_be_bytes().to_vec(), stored.encode_to_vec().into())
@@ -159,7 +159,35 @@ impl BucketEntries for Few {
 
 /// Key versions in revision order. Each is encoded only when it is written, which bounds memory use.
 #[derive(Debug)]
-struct Versions(Vec<KeyValue>);
+struct Versions(Vec<MeasuredVersion>);
+
+/// A version with all that is needed to sort it and to plan its page, because each visit to a version misses the
+/// processor's cache.
+#[derive(Debug)]
+struct MeasuredVersion {
+    revision: i64,
+    sub_revision: u32,
+    total_length: u32,
+    version: KeyValue,
+}
+
+impl Versions {
+    fn of(view: &View) -> Versions {
+        let measure = |version: &KeyValue| MeasuredVersion {
+            revision: version.mod_revision(),
+            sub_revision: version.sub_revision(),
+            total_length: to_u32(revision_key_len(version) + stored_len(version)),
+            version: version.clone(),
+        };
+        let mut versions: Vec<_> = view.versions_by_key().map(measure).collect();
+        versions.sort_unstable_by_key(|measured| (measured.revision, measured.sub_revision));
+        Versions(versions)
+    }
+}
+
+fn revision_key_len(version: &KeyValue) -> usize {
+    REVISION_BYTES + usize::from(version.is_tombstone())
+}
 
 /// Converts a key version to the message that etcd stores.
 pub fn stored(version: &KeyValue) -> mvccpb::KeyValue {
@@ -215,16 +243,21 @@ impl BucketEntries for Versions {
     }
 
     fn lengths(&self, at: usize) -> (usize, usize) {
-        (REVISION_BYTES + usize::from(self.0[at].is_tombstone()), stored_len(&self.0[at]))
+        let key = revision_key_len(&self.0[at].version);
+        (key, self.total_length(at) - key)
+    }
+
+    fn total_length(&self, at: usize) -> usize {
+        self.0[at].total_length as usize
     }
 
     fn put_key(&self, at: usize, out: &mut BytesMut) {
-        let version = &self.0[at];
+        let version = &self.0[at].version;
         out.put(revision_key(version.mod_revision(), version.sub_revision(), version.is_tombstone()));
     }
 
     fn put_value(&self, at: usize, out: &mut BytesMut) {
-        put_stored(&self.0[at], out);
+        put_stored(&self.0[at].version, out);
     }
 }
 

@@ -163,9 +163,14 @@ impl<S: Store> View<S> {
         self.state.store.usage(&KeyRange::all()).live_bytes
     }
 
+    /// Every retained version, including tombstones, in ascending order of (key, revision).
+    pub fn versions_by_key(&self) -> impl Iterator<Item = &KeyValue> {
+        self.state.store.versions(None)
+    }
+
     /// Every retained version, including tombstones, in the order in which they were written.
     pub fn versions(&self) -> Vec<KeyValue> {
-        let mut versions: Vec<_> = self.state.store.versions(None).cloned().collect();
+        let mut versions: Vec<_> = self.versions_by_key().cloned().collect();
         versions.sort_by_cached_key(KeyValue::at);
         versions
     }
