@@ -38,6 +38,7 @@ use crate::model::version::{ChangePosition, KeyValue, KeyValueFields, VERSION_OV
 use crate::storage::catalog;
 use crate::storage::catalog::Catalog;
 use crate::storage::leases::{LeasedKeys, Leases};
+use crate::storage::sorted_runs::SortedRuns;
 use crate::storage::state::{ALARMS_MAX, State};
 use crate::storage::store::{Loader, Store, TreeStore};
 use crate::view::View;
@@ -654,6 +655,8 @@ struct TakenRun {
     place: RunPosition,
     header: Option<RunHeader>,
     last: Option<KeyValue>,
+    /// The versions of an incremental run that are not yet in [`Restorer::changes`].
+    changes: Vec<KeyValue>,
     leases: Leases,
     catalog: Catalog,
     records: u64,
@@ -708,7 +711,7 @@ pub struct Restorer {
     /// The leases of the newest run. `catalog` also comes from that run.
     leases: Leases,
     catalog: Catalog,
-    changes: Vec<KeyValue>,
+    changes: SortedRuns,
     /// The size of `changes` after their obsolete versions were last dropped.
     pruned_bytes: u64,
     hash: u64,
@@ -727,9 +730,10 @@ impl Restorer {
             self.end_run();
         }
         let state_bytes = self.ended.first().map_or(0, |(newest, _)| newest.size_bytes).max(self.pruned_bytes);
-        let is_full_run_next = decoded.header.as_ref().is_some_and(|header| header.follows.is_none());
-        // The margin limits how often the changes are sorted.
-        if self.merge.is_none() && (is_full_run_next || self.size_bytes > state_bytes + state_bytes / 16) {
+        let full_run = decoded.header.as_ref().filter(|header| header.follows.is_none());
+        let expected_bytes = self.size_bytes.saturating_add(full_run.map_or(0, |header| header.size_bytes));
+        // The margin limits how often the changes are pruned. The merge drops the obsolete versions that remain.
+        if self.merge.is_none() && expected_bytes > state_bytes + state_bytes / 16 {
             self.prune_changes();
         }
         self.run.take(&mut decoded)?;
@@ -737,7 +741,7 @@ impl Restorer {
         self.size_bytes += decoded.size_bytes;
         let header = self.run.header.as_ref().expect("the first chunk of a run has a header");
         if header.follows.is_some() {
-            self.changes.append(&mut decoded.versions);
+            self.run.changes.append(&mut decoded.versions);
             return Ok(());
         }
         if self.merge.is_none() {
@@ -752,20 +756,19 @@ impl Restorer {
         decoded.versions.into_iter().try_for_each(|version| merge.push(version))
     }
 
-    /// Sorts the changes, and drops those that compaction had removed by the end of the newest run.
+    /// Drops the changes that compaction had removed by the end of the newest run.
     fn prune_changes(&mut self) {
         let Some((newest, _)) = self.ended.first() else { return };
-        // Use the stable sort, which is fast on input that consists of several sorted sequences.
-        self.changes.sort_by(|a, b| (a.key(), a.mod_revision()).cmp(&(b.key(), b.mod_revision())));
-        self.changes.dedup_by(|next, version| {
-            let is_gone = newest.has_removed(version, next);
-            if is_gone {
-                self.hash = self.hash.wrapping_sub(hash::of_version(version));
-                self.size_bytes -= version.size_bytes();
-                std::mem::swap(version, next);
+        self.changes.push(std::mem::take(&mut self.run.changes));
+        let mut kept = Vec::new();
+        for next in &mut self.changes {
+            if let Some(removed) = kept.pop_if(|version| newest.has_removed(version, &next)) {
+                self.hash = self.hash.wrapping_sub(hash::of_version(&removed));
+                self.size_bytes -= removed.size_bytes();
             }
-            is_gone
-        });
+            kept.push(next);
+        }
+        self.changes.push(kept);
         self.pruned_bytes = self.size_bytes;
     }
 
@@ -777,6 +780,7 @@ impl Restorer {
         if self.ended.is_empty() {
             (self.leases, self.catalog) = (run.leases, run.catalog);
         }
+        self.changes.push(run.changes);
         self.ended.push((header, end));
     }
 
@@ -803,7 +807,7 @@ impl Restorer {
 #[derive(Debug)]
 struct Merge {
     header: RunHeader,
-    changes: Peekable<IntoIter<KeyValue>>,
+    changes: Peekable<SortedRuns>,
     /// The versions of the key that is currently being merged.
     group: Vec<KeyValue>,
     loader: Loader,
@@ -816,9 +820,9 @@ struct Merge {
 }
 
 impl Merge {
-    fn new(header: RunHeader, changes: Vec<KeyValue>) -> Merge {
+    fn new(header: RunHeader, changes: SortedRuns) -> Merge {
         let loader = Loader::new(header.first_change);
-        let changes = changes.into_iter().peekable();
+        let changes = changes.peekable();
         Merge { header, changes, group: Vec::new(), loader, hash: 0, size_bytes: 0, pruned: 0, leased: BTreeMap::new() }
     }
 
@@ -999,7 +1003,7 @@ mod tests {
         }
         for chunk in runs.iter().rev().flatten() {
             restorer.push(decode(chunk, 0).expect("a chunk")).expect("fits");
-            assert!(restorer.changes.len() <= 2, "{} versions are in memory", restorer.changes.len());
+            assert!(restorer.size_bytes < 30_000, "{} bytes are in memory", restorer.size_bytes);
         }
         restorer.push(decode(&whole[0], 0).expect("a chunk")).expect("fits");
         assert_eq!(restorer.into_state().expect("loads").0.whole_hash(), machine.state_hash());

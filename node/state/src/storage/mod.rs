@@ -3,6 +3,7 @@
 pub mod catalog;
 mod key_usage;
 pub(crate) mod leases;
+pub(crate) mod sorted_runs;
 pub(crate) mod state;
 pub mod store;
 pub(crate) mod tree;
