@@ -14,7 +14,8 @@
 //! - Elections: A promise prevents votes, also after a restart, unless a transfer forces them. A
 //!   candidate's own vote counts once it is durable.
 //! - Reads: Reads share rounds. A later read index serves earlier reads and advances the commit
-//!   index. A lease rests on promises and ends with a transfer. Rounds rise across terms.
+//!   index. A follower's request counts as its answer, for the reads that it covers. A lease rests
+//!   on promises and ends with a transfer. Rounds rise across terms, and can go to any members.
 //! - Membership: Single changes and joint swaps take effect when appended. A leader can withdraw
 //!   its own change. A voter campaigns until its removal commits. Removal is permanent, and is
 //!   reported in any term.
@@ -60,6 +61,7 @@ pub enum SpecAction {
     AnswerHeartbeat { term: Term, round: Round, promises: bool },
     ExpirePromise(Term),
     BeginRead,
+    RequestReadIndex,
     AcceptRead(ReadId),
     ConfirmRead(ReadId, Index),
 }
@@ -101,6 +103,7 @@ impl SpecState {
             SpecAction::AnswerHeartbeat { term, round, promises } => self.answer_heartbeat(id, term, round, promises),
             SpecAction::ExpirePromise(term) => self.expire_promise(id, term),
             SpecAction::BeginRead => self.begin_read(id),
+            SpecAction::RequestReadIndex => self.request_read_index(id),
             SpecAction::AcceptRead(read) => self.accept_read(id, read),
             SpecAction::ConfirmRead(read, index) => self.confirm_read(id, read, index),
         }
@@ -378,16 +381,15 @@ impl SpecState {
 
     pub fn has_lease(&self, id: Id) -> bool {
         self.leading(id).is_ok_and(|(term, sent)| {
-            !sent.has_transferred && self.has_answers(id, &self.sent.promises, self.releases.first_round(term))
+            !sent.has_transferred && self.has_answers(id, None, &self.sent.promises, self.releases.first_round(term))
         })
     }
 
-    /// Whether the leader and the members that have answered `round` or a later one are a quorum.
-    fn has_answers(&self, id: Id, answers: &BTreeMap<(Term, Id, Id), Round>, round: Round) -> bool {
+    /// Whether the leader, `asker` and the members that have answered `round` or a later one are a quorum.
+    fn has_answers(&self, id: Id, asker: Option<Id>, answers: &BTreeMap<(Term, Id, Id), Round>, round: Round) -> bool {
         let StoredState { term, log, .. } = self.member(id).memory();
-        log.last()
-            .config
-            .has_quorum(|voter| voter == id || answers.get(&(*term, voter, id)).is_some_and(|r| *r >= round))
+        let has_answered = |voter: Id| answers.get(&(*term, voter, id)).is_some_and(|r| *r >= round);
+        log.last().config.has_quorum(|voter| voter == id || Some(voter) == asker || has_answered(voter))
     }
 
     // Reads. A leader treats its own reads like those of a follower, and one round confirms any number of reads.
@@ -396,6 +398,15 @@ impl SpecState {
         self.edit(id).reads_begun += 1;
         let (read, committed) = ((id, self.member(id).reads_begun), self.committed());
         self.sent.read_requests.insert(read, committed);
+        Ok(())
+    }
+
+    /// The request shows that the member was still in the leader's term after its reads had begun. Like the answer to a
+    /// heartbeat, it does not wait until the term is durable.
+    fn request_read_index(&mut self, id: Id) -> Allowed {
+        let (member, ..) = self.following(id)?;
+        let (term, newest) = (member.memory().term, member.reads_begun);
+        raise(&mut self.sent.index_requests, (term, id), nonzero(newest));
         Ok(())
     }
 
@@ -412,8 +423,9 @@ impl SpecState {
         let &(round, commit_at_arrival) = self.member(id).accepted.get(&read).ok_or("it has accepted the read")?;
         require((commit_at_arrival..=*commit).contains(&index), "the index is a commit index since the read arrived")?;
         require(log.term_at(index) == Some(term), "the index is at an entry of this term")?;
-        let is_confirmed = self.has_answers(id, &self.sent.answers, round) || self.has_lease(id);
-        require(is_confirmed, "a quorum has answered a round that followed the read, or a lease holds")?;
+        let asker = (self.sent.index_requests.get(&(term, read.0)) >= Some(&read.1)).then_some(read.0);
+        let is_confirmed = self.has_answers(id, asker, &self.sent.answers, round) || self.has_lease(id);
+        require(is_confirmed, "a quorum has shown its term since the read began, or a lease holds")?;
         self.sent.read_indexes.insert((read, index));
         Ok(())
     }

@@ -90,6 +90,8 @@ pub struct SentMessages {
     pub promises: CopyOnWrite<BTreeMap<(Term, Id, Id), Round>>,
     /// Each read, with the highest index that was committed anywhere when it began. Only an invariant reads that index.
     pub read_requests: CopyOnWrite<BTreeMap<ReadId, Index>>,
+    /// The number of the newest read for which each member has asked the leader of a term.
+    pub index_requests: CopyOnWrite<BTreeMap<(Term, Id), u64>>,
     pub read_indexes: CopyOnWrite<BTreeSet<(ReadId, Index)>>,
 }
 

@@ -31,7 +31,7 @@ impl Refinement {
             Msg::TimeoutNow { .. } => self.act(id, SpecAction::Transfer),
             Msg::ReadIndex { ctx, .. } => {
                 self.read_requests.insert((id, ctx), (id, self.spec.member(id).reads_begun));
-                Ok(())
+                self.act(id, SpecAction::RequestReadIndex)
             }
             Msg::ReadIndexReply { ctx, index: Some(index), .. } => {
                 let read = self.read_requests.get(&(number(to), ctx)).ok_or("it answers a read that was not sent")?;

@@ -25,9 +25,10 @@ pub struct Scope {
     pub restarts: bool,
     /// The members that learn the commit index as followers, write checkpoints and install snapshots.
     pub snapshots: Snapshots,
-    /// Whether there is a read. One is enough, because a read affects no other action, and its member makes no
-    /// difference to a leader.
+    /// Whether there is a read. One is enough, because a read affects no other action.
     pub reads: bool,
+    /// Whether the member of the read requests a read index. If not, it makes no difference which member that is.
+    pub index_requests: bool,
     /// The number of heartbeat rounds in each term.
     pub rounds: u64,
     /// Whether voters make promises and leaders transfer.
@@ -73,11 +74,12 @@ impl Scope {
         let checkpoint = member.checkpoint.last_index();
         // A restart that loses none of these is no different from stepping down.
         let can_lose = member.unflushed() > 0 || member.commit > checkpoint || member.installing.is_some();
+        let may_read = self.reads && (id == 0 || self.index_requests) && spec.sent.read_requests.is_empty();
         let optional = [
             (member.unflushed() > 0, Flush),
             (self.restarts && can_lose, Restart),
             (member.role == SpecRole::Candidate, Lead),
-            (self.reads && id == 0 && member.reads_begun == 0 && spec.committed() > 0, BeginRead),
+            (may_read && spec.committed() > 0, BeginRead),
         ];
         optional.into_iter().filter(|(is_offered, _)| *is_offered).for_each(|(_, action)| offer(action));
         if self.has_snapshots(id) && self.restarts {
@@ -103,6 +105,9 @@ impl Scope {
             rounds.for_each(|round| offer(AnswerHeartbeat { term, round, promises: self.leases }));
         }
         let Some(sent) = spec.sent.leaders.get(&term).filter(|sent| sent.leader != id) else { return };
+        if self.index_requests && member.reads_begun > 0 {
+            offer(RequestReadIndex);
+        }
         // An acknowledgement stands for all lower ones, so only the longest match is offered.
         let common = member.memory().log.equal_upto(&sent.log);
         offer(Truncate(common));

@@ -148,6 +148,9 @@ impl Scope {
         while let Some(&old) = spec.sent.acks.keys().find(|(term, _)| is_over(spec, *term)) {
             spec.sent.acks.remove(&old);
         }
+        while let Some(&old) = spec.sent.index_requests.keys().find(|(term, _)| is_over(spec, *term)) {
+            spec.sent.index_requests.remove(&old);
+        }
         while let Some(&old) = spec.sent.answers.keys().find(|(term, _, to)| !self.reads || !can_lead(spec, *term, *to))
         {
             spec.sent.answers.remove(&old);

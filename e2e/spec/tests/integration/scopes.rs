@@ -36,6 +36,11 @@ fn reads() -> Scope {
     Scope { reads: true, rounds: 1, reaches: vec![READ_AFTER_FAILOVER], ..three_voters() }
 }
 
+/// There are no heartbeats, so only a follower's request can confirm the read.
+fn with_index_requests(scope: Scope) -> Scope {
+    Scope { reads: true, index_requests: true, reaches: vec![READ_AFTER_FAILOVER], ..scope }
+}
+
 fn leases() -> Scope {
     Scope { leases: true, rounds: 1, reaches: vec![LEASE_AFTER_TRANSFER], ..three_voters() }
 }
@@ -78,6 +83,11 @@ mod small {
     #[test]
     fn read_indexes() {
         check(reads());
+    }
+
+    #[test]
+    fn reads_that_their_request_confirms() {
+        check(with_index_requests(three_voters()));
     }
 
     #[test]
@@ -182,6 +192,24 @@ mod larger {
     #[ignore = "run by `cargo xtask test raft-search`"]
     fn reads_during_a_swap() {
         check(Scope { reads: true, rounds: 1, ..swaps() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn index_requests_during_a_swap() {
+        check(with_index_requests(swaps()));
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn index_requests_during_changes() {
+        check(with_index_requests(Scope { passive: 1, ..changes() }));
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn index_requests_across_restarts() {
+        check(with_index_requests(Scope { passive: 1, ..restarts() }));
     }
 
     #[test]
