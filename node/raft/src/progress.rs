@@ -52,6 +52,8 @@ pub(crate) struct Progress {
     /// How long after `acked_sent` the peer will refuse to vote for another candidate.
     pub(crate) promise_us: u64,
     pub(crate) last_ack: Option<Time>,
+    /// The last round that was sent before a connection to the peer ended. The peer may have restarted since.
+    pub(crate) gone_after_round: u64,
     /// The highest commit index that was sent to the peer.
     pub(crate) commit_sent: Index,
     /// The number of snapshots sent since the peer last made progress. `furthest` is the index that the peer reached
@@ -85,6 +87,7 @@ impl Progress {
             acked_sent: None,
             promise_us: 0,
             last_ack: None,
+            gone_after_round: 0,
             commit_sent: 0,
             snapshots_without_progress: 0,
             furthest: 0,
@@ -283,6 +286,12 @@ impl Progress {
     /// The round-trip time of the last heartbeat that the peer answered.
     pub(crate) fn round_trip_us(&self) -> u64 {
         self.last_ack.zip(self.acked_sent).map_or(0, |(acked, sent)| acked.since(sent))
+    }
+
+    /// Whether the peer's current process has shown within the last `et_us` that it has lost no entries. Only a
+    /// heartbeat response shows that.
+    pub(crate) fn is_intact(&self, now: Time, et_us: u64) -> bool {
+        self.acked_round > self.gone_after_round && self.acked_sent.is_some_and(|sent| now.since(sent) <= et_us)
     }
 
     /// Whether the peer has responded within the last `et_us`.

@@ -58,6 +58,8 @@ pub(super) struct Leader {
     pub(super) uncommitted_bytes: usize,
     pub(super) reads_waiting: Vec<ReadOrigin>,
     pub(super) rounds_with_reads: VecDeque<ReadRound>,
+    /// Until this time, rounds for reads go to every peer.
+    pub(super) wide_until: Time,
     pub(super) transfer: Option<LeadershipTransfer>,
     /// Whether a leadership transfer was started in this term, regardless of whether it succeeded.
     pub(super) has_transferred: bool,
@@ -71,12 +73,14 @@ pub(super) struct ReadRound {
     pub(super) round: u64,
     pub(super) index: Index,
     pub(super) readers: Vec<ReadOrigin>,
+    /// When the omitted peers must be asked too, or `NEVER` if all have been asked.
+    pub(super) late_at: Time,
 }
 
 impl Leader {
     pub(super) fn deadline(&self) -> Time {
         let transfer = self.transfer.as_ref().map_or(NEVER, |transfer| transfer.deadline);
-        self.heartbeat_due.min(self.quorum_due).min(transfer)
+        self.heartbeat_due.min(self.quorum_due).min(transfer).min(self.widening_due())
     }
 
     pub(super) fn transfer_target(&self) -> Option<MemberId> {
@@ -108,6 +112,7 @@ impl Node {
             uncommitted_bytes,
             reads_waiting: Vec::new(),
             rounds_with_reads: VecDeque::new(),
+            wide_until: Time(0),
             transfer: None,
             has_transferred: false,
             proposed_change: None,
@@ -311,6 +316,9 @@ impl Node {
             self.step_down(StepDown::QuorumLost, out);
             return self.withdraw_uncommitted_config(out);
         }
+        if self.now >= leader.widening_due() {
+            self.widen_rounds();
+        }
         self.expire_transfer(out);
         self.advance_change(out);
         let (now, quorum_due) = (self.now, heard.after(timeout_us + 1));
@@ -346,23 +354,28 @@ impl Node {
     /// Sends a heartbeat to every peer and attaches the waiting reads to this round. Heartbeats never wait for the
     /// disk.
     pub(crate) fn heartbeat_round(&mut self, out: &mut Vec<Effect>) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.heartbeat_due = self.now.after(self.settings.heartbeat_us + self.heartbeat_margin_us);
+        self.send_round(|_| true, out);
+        self.attach_reads(NEVER);
+        self.confirm_alone(out);
+    }
+
+    pub(super) fn send_round(&mut self, is_asked: impl Fn(MemberId) -> bool, out: &mut Vec<Effect>) {
         let (now, term, commit) = (self.now, self.hard.term, self.commit);
         let Role::Leader(leader) = &mut self.role else { return };
         leader.round += 1;
-        leader.heartbeat_due = now.after(self.settings.heartbeat_us + self.heartbeat_margin_us);
         leader.rounds_sent.push_back(now);
         if leader.rounds_sent.len() > ROUNDS_REMEMBERED_MAX {
             leader.rounds_sent.pop_front();
         }
-        for (id, peer) in &mut leader.peers {
+        for (id, peer) in leader.peers.iter_mut().filter(|(id, _)| is_asked(**id)) {
             let commit = commit.min(peer.matched);
             peer.commit_sent = peer.commit_sent.max(commit);
             peer.heartbeat_sent(leader.round, self.sealed.get(id).copied().unwrap_or(0));
             let msg = Msg::Heartbeat { term, commit, round: leader.round };
             out.push(Effect::Send { to: *id, msg, after: None });
         }
-        self.attach_reads();
-        self.confirm_alone(out);
     }
 
     /// Confirms the waiting reads immediately if this leader is the only voter.
@@ -462,6 +475,12 @@ impl Node {
             return false;
         }
         true
+    }
+
+    /// The round-trip time of the last heartbeat that a peer has answered, if this member leads.
+    pub fn round_trip_us(&self, id: MemberId) -> Option<u64> {
+        let Role::Leader(leader) = &self.role else { return None };
+        leader.peers.get(&id).map(Progress::round_trip_us)
     }
 
     pub(super) fn peer_mut(&mut self, id: MemberId) -> Option<&mut Progress> {

@@ -6,6 +6,7 @@ mod change;
 mod election;
 mod follower;
 mod leader;
+mod read_rounds;
 mod reads;
 mod sealed;
 mod transfer;
@@ -309,7 +310,10 @@ impl Node {
             Input::Paused { for_us } => self.on_paused(for_us),
             Input::Yield { to } => self.yield_to(to, out),
             Input::AnnounceCommit { to } => self.announce_commit(to, out),
-            Input::PeerGone { peer } => self.on_peer_gone(peer),
+            Input::PeerGone { peer } => {
+                self.doubt_peer(peer);
+                self.on_peer_gone(peer);
+            }
             Input::Dropped { to } => self.suspect_loss(to),
             Input::SealedIndexes { indexes } => self.on_sealed_indexes(&indexes),
             Input::Applied { index } => self.on_applied(index, out),

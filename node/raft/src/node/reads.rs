@@ -5,7 +5,8 @@
 //! is checked.
 //!
 //! A follower asks the leader for a read index, and the caller waits until that index is applied. A read that fails has
-//! no effect and can be retried.
+//! no effect and can be retried. The request is sent after its reads have arrived and carries the follower's term, so
+//! it proves as much for those reads as a heartbeat response. If the two members are a majority, no round is needed.
 //!
 //! Source: Ongaro, thesis §6.4.
 
@@ -110,18 +111,18 @@ impl Node {
         }
         leader.reads_waiting.push(reader);
         if leader.is_ready && leader.rounds_with_reads.is_empty() {
-            self.heartbeat_round(out);
+            self.read_round(out);
         }
     }
 
     /// Attaches the waiting reads to the heartbeat round that is being sent. The current commit index is their read
     /// index, because it covers every write that was acknowledged before the reads arrived.
-    pub(super) fn attach_reads(&mut self) {
+    pub(super) fn attach_reads(&mut self, late_at: Time) {
         let commit = self.commit;
         let Role::Leader(leader) = &mut self.role else { return };
         if !leader.reads_waiting.is_empty() && leader.is_ready {
             let readers = std::mem::take(&mut leader.reads_waiting);
-            leader.rounds_with_reads.push_back(ReadRound { round: leader.round, index: commit, readers });
+            leader.rounds_with_reads.push_back(ReadRound { round: leader.round, index: commit, readers, late_at });
         }
     }
 
@@ -141,7 +142,7 @@ impl Node {
         }
         let Role::Leader(leader) = &self.role else { return };
         if leader.is_ready && leader.rounds_with_reads.is_empty() && !leader.reads_waiting.is_empty() {
-            self.heartbeat_round(out);
+            self.read_round(out);
         }
     }
 
@@ -221,11 +222,19 @@ impl Node {
         mode: ReadMode,
         out: &mut Vec<Effect>,
     ) {
-        if self.is_leader() && term == self.hard.term {
-            self.queue_read(ReadOrigin::Remote { member: from, ctx }, mode, out);
-        } else {
+        if !self.is_leader() || term != self.hard.term {
             self.answer_read(from, ctx, None, out);
+        } else if self.is_confirmed_by_request(from) {
+            self.answer_read(from, ctx, Some(self.commit), out);
+        } else {
+            self.queue_read(ReadOrigin::Remote { member: from, ctx }, mode, out);
         }
+    }
+
+    fn is_confirmed_by_request(&self, from: MemberId) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let is_intact = leader.peers.get(&from).is_some_and(|peer| peer.is_intact(self.now, self.settings.et_us()));
+        leader.is_ready && is_intact && self.is_quorum_with(&[from])
     }
 
     // Handling of reads on a follower.
