@@ -74,9 +74,17 @@ impl Batches {
 
     /// Records a new write. `outstanding` is the number of outstanding writes, including the new write.
     pub(crate) fn add(&mut self, now: Time, outstanding: usize) {
-        let kept = 1.0 - (now.since(self.decayed_at) as f64 / DECAY_US).min(1.0);
-        self.concurrency = (self.concurrency * kept).max(outstanding as f64);
+        self.concurrency = self.concurrency_at(now).max(outstanding as f64);
         self.decayed_at = self.decayed_at.max(now);
+    }
+
+    fn concurrency_at(&self, now: Time) -> f64 {
+        self.concurrency * (1.0 - (now.since(self.decayed_at) as f64 / DECAY_US).min(1.0))
+    }
+
+    /// Whether too few requests arrive together to form batches.
+    pub(crate) fn is_quiet(&self, now: Time) -> bool {
+        self.concurrency_at(now) < CONCURRENCY_MIN
     }
 
     /// Returns the time at which a batch of `waiting` writes must be sent.

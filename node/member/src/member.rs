@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_raft::Node;
 use quorate_raft::io::{self as core, RaftEvent};
 use quorate_raft::types::{Entry, Index, MemberId, Membership, Record, Term, Time, Token};
+use quorate_raft::wire::Msg;
 use quorate_state::{ClusterVersion, Overview, StateReader};
 
 use crate::batches::{BatchLimits, BatchSizes, Batches};
@@ -195,7 +196,7 @@ impl Member {
     pub fn step(&mut self, now: Time, input: MemberInput, out: &mut Vec<MemberEffect>) {
         self.detect_pause(now, out);
         if matches!(input, MemberInput::Read { .. }) {
-            self.slowness.note_request(now);
+            self.slowness.pace.note_request(now);
         }
         match input {
             MemberInput::Tick => self.tick(now, out),
@@ -213,7 +214,11 @@ impl Member {
             MemberInput::Msg { from, msg } if self.links.ignores(from, &msg) => {}
             MemberInput::Msg { from, msg } => {
                 let msg = self.storable_part(now, msg, out);
+                let is_heartbeat = matches!(msg, Msg::Heartbeat { .. } | Msg::HeartbeatReply { .. });
                 self.step_core(now, core::Input::Msg { from, msg }, out);
+                if is_heartbeat {
+                    self.time_heartbeat(now, from);
+                }
             }
             MemberInput::Peer { from, message } => self.on_peer_message(now, from, message, out),
             MemberInput::PeerGone { peer } => {
@@ -270,8 +275,14 @@ impl Member {
         WakeCondition { writes, reads: !self.node.is_confirming_reads(), due }
     }
 
+    /// Whether too few writes arrive together to form batches.
+    pub fn is_quiet(&self, now: Time) -> bool {
+        self.batches.is_quiet(now)
+    }
+
     fn tick(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         if self.node.deadline() <= now {
+            self.slowness.pace.note_delay(now, now.since(self.node.deadline()));
             self.step_core(now, core::Input::Tick, out);
         }
         self.tick_slowness(now, out);

@@ -50,6 +50,11 @@ impl<Caller> ReadBatches<Caller> {
         Some(std::mem::take(&mut self.waiting))
     }
 
+    /// Whether too few reads arrive together to form batches.
+    pub fn is_quiet(&self, now: Time) -> bool {
+        self.batches.is_quiet(now)
+    }
+
     pub fn finish(&mut self, size: usize) {
         self.in_flight -= size;
     }

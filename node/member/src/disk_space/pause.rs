@@ -1,7 +1,8 @@
 //! Pauses a follower that has no space for the leader's entries.
 //!
 //! The follower ignores them, as if they were lost, before they reach its log. It therefore keeps enough space to vote
-//! and to receive a small snapshot. The leader repeats the entries, so the pause ends by itself.
+//! and to receive a small snapshot. The leader repeats the entries, so the pause ends by itself. The append still
+//! counts as contact with the leader.
 
 use quorate_raft::types::{Entry, Index, Payload, Time};
 use quorate_raft::wire::Msg;

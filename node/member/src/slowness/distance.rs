@@ -25,12 +25,16 @@ impl PeerDistance {
         }
         self.recent_us[0] = self.recent_us[0].min(round_trip_us);
         self.shortest_us = self.shortest_us.min(round_trip_us);
-        round_trip_us - self.shortest_us - self.growth_us()
+        round_trip_us - self.current_us()
+    }
+
+    pub fn current_us(&self) -> u64 {
+        self.recent_us[0].min(self.recent_us[1])
     }
 
     /// How much the distance exceeds its lowest value. The configured timeouts may not allow for that.
     pub fn growth_us(&self) -> u64 {
-        self.recent_us[0].min(self.recent_us[1]) - self.shortest_us
+        self.current_us() - self.shortest_us
     }
 }
 

@@ -19,6 +19,7 @@
 //! member refuses to vote, on which lease reads depend.
 
 mod distance;
+mod pace;
 mod verdict;
 mod window;
 
@@ -32,18 +33,13 @@ use quorate_state::ClusterVersion;
 use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
 use distance::PeerDistance;
+use pace::{BUSY_PROBE_US, NOTABLE_DELAY_US, ProbePace};
 use verdict::{GrowingPause, find_slowness};
 use window::DelayWindow;
 
 pub use verdict::{DelayReport, SlowCause, SlowFinding};
 pub use window::DelayFigures;
 
-/// The interval between probes in a busy cluster. It differs from the 100 ms period of a CPU quota, so that probes
-/// sample all of it.
-const BUSY_PROBE_US: u64 = 90_000;
-const IDLE_PROBE_US: u64 = 2_000_000;
-/// A member is busy after this many requests within one idle interval. Readiness checks alone stay below that.
-const BUSY_REQUESTS: u64 = 12;
 /// A peer that has not answered for this long has no report.
 const REPORT_VALID_US: u64 = 5_000_000;
 /// Elections wait this multiple of the longest recent delay of a round trip to a majority, up to `MARGIN_US_MAX`.
@@ -96,11 +92,8 @@ pub(crate) struct Slowness {
     report: DelayReport,
     unwritten: VecDeque<Unwritten>,
     stall_due: Option<Time>,
-    probe_due: Option<Time>,
-    /// The number of requests since the given time.
-    requests: (u64, Time),
-    /// Until when this member is busy, and until when a peer is.
-    busy_until: (Time, Time),
+    pub(crate) pace: ProbePace,
+    last_heartbeat: Option<Time>,
     stepped: Time,
     announced: Index,
     suspected_since: Option<Time>,
@@ -124,9 +117,8 @@ impl Default for Slowness {
             report: DelayReport::default(),
             unwritten: VecDeque::new(),
             stall_due: None,
-            probe_due: None,
-            requests: (0, Time(0)),
-            busy_until: (Time(0), Time(0)),
+            pace: ProbePace::default(),
+            last_heartbeat: None,
             stepped: Time(0),
             announced: 0,
             suspected_since: None,
@@ -141,28 +133,8 @@ impl Default for Slowness {
 }
 
 impl Slowness {
-    /// Counts a read or a log write.
-    pub(crate) fn note_request(&mut self, now: Time) {
-        if now.since(self.requests.1) >= IDLE_PROBE_US {
-            self.requests = (0, now);
-        }
-        self.requests.0 += 1;
-        if self.requests.0 >= BUSY_REQUESTS {
-            self.note_busy(now);
-        }
-    }
-
-    fn note_busy(&mut self, now: Time) {
-        self.busy_until.0 = now.after(2 * IDLE_PROBE_US);
-        self.hasten_probe(now);
-    }
-
-    fn hasten_probe(&mut self, now: Time) {
-        self.probe_due = self.probe_due.map(|due| due.min(now.after(BUSY_PROBE_US)));
-    }
-
     pub(crate) fn note_write(&mut self, now: Time, seq: WriteSeq, is_catching_up: bool, stall_us: u64) {
-        self.note_request(now);
+        self.pace.note_request(now);
         self.stall_due.get_or_insert(now.after(stall_us));
         match self.unwritten.back_mut() {
             Some(newest) if now.since(newest.issued) < 1_000 => newest.last = seq,
@@ -180,6 +152,7 @@ impl Slowness {
     fn sample_flush(&mut self, now: Time) {
         if let Some(oldest) = self.unwritten.front().filter(|oldest| !oldest.is_catching_up) {
             self.flushes.add(now, now.since(oldest.issued));
+            self.pace.note_delay(now, now.since(oldest.issued));
         }
     }
 
@@ -238,7 +211,7 @@ impl Slowness {
             self.marked.start(now);
             self.mark = Some(SlowMark { finding, since: self.mark.map_or(now, |mark| mark.since), confirmed: now });
         } else if suspicion.is_some() {
-            self.note_busy(now);
+            self.pace.note_suspicion(now);
         }
         // The clients of a marked member need a majority that they can move to. If too many are marked, the lowest IDs
         // stay marked.
@@ -279,6 +252,12 @@ impl Member {
         self.slowness.report
     }
 
+    /// Whether a recent log write of any voter was slow. Only further writes can show whether that lasts.
+    pub fn knows_slow_disk(&self, now: Time) -> bool {
+        let mut reports = self.slowness.responding(now).map(|(_, peer)| peer.report).chain([self.slowness.report]);
+        reports.any(|report| report.of(SlowCause::Disk).worst_us >= SlowCause::Disk.floor_us())
+    }
+
     /// The time by which a member that has a leader takes its next step, unless it is paused.
     fn awake_due(&self) -> Option<Time> {
         let within_us = 2 * self.node().settings().heartbeat_us + self.resting_margin_us() / 2;
@@ -286,7 +265,7 @@ impl Member {
     }
 
     pub(crate) fn slowness_due(&self) -> Option<Time> {
-        [self.awake_due(), self.slowness.probe_due, self.slowness.stall_due].into_iter().flatten().min()
+        [self.awake_due(), self.slowness.pace.due(), self.slowness.stall_due].into_iter().flatten().min()
     }
 
     /// Tells the core if this process has not been running. Otherwise a pause of the whole machine would cause an
@@ -297,6 +276,22 @@ impl Member {
         if for_us > self.node().settings().heartbeat_us / 2 {
             self.step_core(now, core::Input::Paused { for_us }, out);
         }
+    }
+
+    /// Looks for a delay in a heartbeat, or in the response to one, that the core has just handled.
+    pub(crate) fn time_heartbeat(&mut self, now: Time, from: MemberId) {
+        let delay_us = match (self.node().round_trip_us(from), self.slowness.peers.get(&from)) {
+            _ if !self.config.voters.contains(&from) => 0,
+            (Some(round_trip_us), Some(peer)) => round_trip_us.saturating_sub(peer.distance.current_us()),
+            // Probes must first measure the distance.
+            (Some(_), None) => NOTABLE_DELAY_US,
+            // A resting leader sends heartbeats at half the rate.
+            (None, _) => {
+                let gap_us = self.slowness.last_heartbeat.replace(now).map_or(0, |last| now.since(last));
+                gap_us.saturating_sub(2 * self.node().settings().heartbeat_us)
+            }
+        };
+        self.slowness.pace.note_delay(now, delay_us);
     }
 
     /// Lets peers with slow disks answer their clients as soon as a majority has stored a write.
@@ -313,20 +308,14 @@ impl Member {
     pub(crate) fn tick_slowness(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         if self.slowness.stall_due.is_some_and(|due| now >= due) {
             self.slowness.stall_due = Some(now.after(BUSY_PROBE_US));
-            self.slowness.note_busy(now);
+            self.slowness.pace.note_suspicion(now);
             self.step_core(now, core::Input::DiskStalled, out);
         }
         let slowness = &mut self.slowness;
-        let due = *slowness.probe_due.get_or_insert(now);
-        if now < due {
-            return;
-        }
-        let is_busy = now < slowness.busy_until.0;
-        let every_us = if is_busy || now < slowness.busy_until.1 { BUSY_PROBE_US } else { IDLE_PROBE_US };
-        // Keep the timer's phase. A timer that restarts when it fires would always expire early in a throttled period.
-        slowness.probe_due = Some(now.after(every_us - now.since(due) % every_us));
-        slowness.lateness.add_series(now, now.since(due), every_us);
+        let Some((late_us, every_us)) = slowness.pace.take_due(now) else { return };
+        slowness.lateness.add_series(now, late_us, every_us);
         slowness.sample_flush(now);
+        let is_busy = slowness.pace.is_busy(now);
         let (own, config) = (self.node().id(), self.config.clone());
         let takes_part = self.overview.cluster_version() >= ClusterVersion::V0_5 && config.voters.contains(&own);
         self.slowness.peers.retain(|id, _| takes_part && config.voters.contains(id));
@@ -380,8 +369,7 @@ impl Member {
     pub(crate) fn on_probe(&mut self, now: Time, from: MemberId, probe: (Time, bool), out: &mut Vec<MemberEffect>) {
         let (sent, is_busy) = probe;
         if is_busy {
-            self.slowness.busy_until.1 = now.after(IDLE_PROBE_US);
-            self.slowness.hasten_probe(now);
+            self.slowness.pace.note_busy_peer(now);
         }
         let message = PeerMessage::ProbeAnswer { sent, report: self.slowness.report };
         out.push(MemberEffect::SendPeerMessage { to: from, message });
@@ -401,7 +389,9 @@ impl Member {
         };
         let peer = self.slowness.peers.entry(from).or_insert_with(first);
         (peer.report, peer.answered) = (report, now);
-        peer.excess.add(now, peer.distance.excess_us(now, round_trip_us));
+        let excess_us = peer.distance.excess_us(now, round_trip_us);
+        peer.excess.add(now, excess_us);
+        self.slowness.pace.note_delay(now, excess_us);
     }
 }
 

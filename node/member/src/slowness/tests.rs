@@ -40,7 +40,7 @@ fn outdated_reports_of_equally_slow_peers_mark_no_member() {
         let peer = report(SlowCause::Disk, if second <= 3 { 1_000 } else { 200_000 });
         assert_eq!(judge(&mut slowness, second, SlowCause::Disk, [peer; 2]), None, "second {second}");
     }
-    assert!(slowness.busy_until.0 > Time(3 * SECOND_US), "the suspicion must ask for new reports");
+    assert!(slowness.pace.is_busy(Time(3 * SECOND_US)), "the suspicion must ask for new reports");
 }
 
 #[test]

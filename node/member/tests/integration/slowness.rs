@@ -1,7 +1,7 @@
-//! When a leader with a stalled disk hands over, and to which peer.
+//! When a leader with a stalled disk hands over, and to which peer; and how often it probes its peers.
 
 use quorate_member::slowness::DelayReport;
-use quorate_member::{MemberInput, MemberSettings, PeerMessage};
+use quorate_member::{MemberInput, MemberSettings, PeerMessage, ReadLevel};
 use quorate_raft::io::Change;
 use quorate_raft::types::{MemberId, MemberInfo, Term, Token};
 use quorate_state::{ClusterVersion, Command};
@@ -103,4 +103,36 @@ fn without_reports_a_leader_hands_over_only_if_its_disk_hangs_and_its_peers_have
         let started = StalledLeader::new(ClusterVersion::V0_4, [peer; 2]).handovers(12);
         assert_eq!(started.first().map(|(ms, _)| (ms + 500) / 1_000), second, "{peer:?}");
     }
+}
+
+/// Serves reads for `seconds` while the peers answer heartbeats after `delay_ms`. Returns the number of probes to one
+/// peer.
+fn probes_beside_reads(bench: &mut Bench, term: Term, seconds: u64, delay_ms: u64) -> usize {
+    let (mut probes, last) = (0, bench.member.node().status().last_index);
+    for ms in 0..seconds * 1_000 {
+        bench.step(MemberInput::Read { token: Token(2), level: ReadLevel::From { from: 0 } });
+        for (to, message) in bench.pass(1_000).messages {
+            if let PeerMessage::Probe { sent, .. } = message {
+                probes += usize::from(to == OTHER);
+                bench.hear(to, PeerMessage::ProbeAnswer { sent, report: DelayReport::default() });
+            }
+        }
+        for id in [LEADER, OTHER].into_iter().filter(|_| ms % delay_ms == 0) {
+            bench.answer_heartbeat(id, term, last);
+        }
+    }
+    probes
+}
+
+#[test]
+fn probes_are_frequent_only_after_a_delay() {
+    let mut bench = Bench::new(MemberSettings::default());
+    let term = bench.lead();
+    bench.propose(Token(1), &Command::ClusterVersion(ClusterVersion::V0_5));
+    bench.acknowledge(OTHER, term, bench.member.node().status().last_index);
+    probes_beside_reads(&mut bench, term, 61, 1);
+    assert_eq!(probes_beside_reads(&mut bench, term, 4, 1), 2);
+    assert!(probes_beside_reads(&mut bench, term, 1, 30) >= 6, "late heartbeat responses must start frequent probes");
+    probes_beside_reads(&mut bench, term, 15, 1);
+    assert_eq!(probes_beside_reads(&mut bench, term, 4, 1), 2);
 }
