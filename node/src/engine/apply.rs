@@ -6,11 +6,12 @@
 //! Above 1 GiB of data, a checkpoint waits for writes of 1/24 of the excess, regardless of `--snapshot-count`. The
 //! leader slows writes only if the log would otherwise outgrow its share of the memory or the volume.
 
+mod worker;
+
 use std::collections::BinaryHeap;
-use std::iter::Peekable;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, Staged};
@@ -32,7 +33,8 @@ use crate::mailbox::channels::{ApplyInput, DriverInput, EventBatch};
 use crate::mailbox::inbox::Inbox;
 use crate::system::clock;
 
-const IDLE_AFTER: Duration = Duration::from_secs(1);
+pub(crate) use worker::ApplyWorker;
+
 /// The interval at which the current checkpoint is examined for obsolete data, and the shortest pause after a failed
 /// one.
 const REVIEW_EVERY_US: u64 = 1_000_000;
@@ -145,46 +147,12 @@ impl Applier {
         }
     }
 
-    /// Runs until the driver is gone. An entry that cannot be decoded stops the member.
-    pub(crate) fn run(mut self, mut state: StateWriter, inputs: &Receiver<ApplyInput>) {
-        loop {
-            // A wait with a timeout costs more than a plain wait. Use it only if a checkpoint would become due when the
-            // member is idle.
-            let next = if self.awaits_review() || self.applied_bytes >= self.checkpoint_bytes(true) {
-                inputs.recv_timeout(IDLE_AFTER)
-            } else {
-                inputs.recv().map_err(RecvTimeoutError::from)
-            };
-            let first = match next {
-                Ok(first) => first,
-                Err(RecvTimeoutError::Timeout) => {
-                    self.maybe_checkpoint(&state, true);
-                    continue;
-                }
-                Err(RecvTimeoutError::Disconnected) => return,
-            };
-            let others = std::iter::from_fn(|| inputs.try_recv().ok());
-            let mut coming = std::iter::once(first).chain(others).peekable();
-            while let Some(next) = coming.peek() {
-                if !matches!(next, ApplyInput::Install(_)) {
-                    self.take_turn(&mut state, &mut coming);
-                } else if let Some(ApplyInput::Install(staged)) = coming.next() {
-                    self.install(&mut state, *staged);
-                }
-            }
-            if self.is_checkpointing {
-                self.balance_checkpoint(&state);
-            }
-            self.maybe_checkpoint(&state, false);
-        }
-    }
-
-    /// Processes the queued inputs up to the next snapshot, and locks the state only once for all of them.
-    fn take_turn(&mut self, state: &mut StateWriter, coming: &mut Peekable<impl Iterator<Item = ApplyInput>>) {
-        let (mut turn, mut pending_replies) = (state.turn(), PendingReplies::default());
+    /// Processes inputs other than snapshots, and locks the state only once for all of them.
+    fn take_turn(&mut self, mut turn: StateTurn<'_>, inputs: impl Iterator<Item = ApplyInput>) {
+        let mut pending_replies = PendingReplies::default();
         let compaction = |machine: &Machine| (machine.compaction_pending(), machine.compact_revision());
         let (before, compacted) = (turn.machine().applied_index(), compaction(turn.machine()));
-        while let Some(input) = coming.next_if(|input| !matches!(input, ApplyInput::Install(_))) {
+        for input in inputs {
             self.take(input, &mut turn, &mut pending_replies);
         }
         let now_compacted = compaction(turn.machine());
@@ -439,17 +407,38 @@ impl Applier {
         self.retry_at.is_some() || self.may_shrink
     }
 
+    fn has_reached_threshold(&self, index: Index, is_idle: bool) -> bool {
+        (index >= self.checkpointed + self.checkpoint_every && self.applied_bytes >= self.applied_bytes_min)
+            || self.applied_bytes >= self.checkpoint_bytes(is_idle)
+            || self.was_restored
+    }
+
+    fn has_used_log_share(&self, index: Index) -> bool {
+        let (volume, sizing) = (self.shared.disk.volume(), self.shared.memory.sizing());
+        index > self.checkpointed
+            && self.shared.checkpoints.backlog().is_due(index, &volume, &sizing, self.has_compacted)
+    }
+
+    fn is_checkpoint_too_large(&self) -> bool {
+        self.shared.disk.shortfall_bytes() > 0 || self.shared.checkpoints.has_transfer_failed()
+    }
+
+    /// Whether [`Applier::maybe_checkpoint`] could have anything to do on a member that is not idle.
+    fn may_need_checkpoint(&self, index: Index) -> bool {
+        self.awaits_review()
+            || self.has_reached_threshold(index, false)
+            || self.has_used_log_share(index)
+            || self.is_checkpoint_too_large()
+    }
+
     /// Whether a checkpoint is due because of the volume: the log has used its share, or a full checkpoint would free
     /// much space.
     fn is_due_for_space(&mut self, state: &StateWriter, index: Index) -> bool {
         let (disk, sizing, now) = (&self.shared.disk, self.shared.memory.sizing(), clock::now());
-        if index > self.checkpointed
-            && self.shared.checkpoints.backlog().is_due(index, &disk.volume(), &sizing, self.has_compacted)
-        {
+        if self.has_used_log_share(index) {
             return true;
         }
-        let is_too_large = disk.shortfall_bytes() > 0 || self.shared.checkpoints.has_transfer_failed();
-        self.may_shrink |= is_too_large && index > self.reviewed_index;
+        self.may_shrink |= self.is_checkpoint_too_large() && index > self.reviewed_index;
         if !self.may_shrink || now.since(self.reviewed) < REVIEW_EVERY_US {
             return false;
         }
@@ -475,12 +464,7 @@ impl Applier {
         }
         let is_due_for_space =
             self.retry_at.is_some() || (!self.is_checkpointing && self.is_due_for_space(state, index));
-        let is_due = |is_idle| {
-            (index >= self.checkpointed + self.checkpoint_every && self.applied_bytes >= self.applied_bytes_min)
-                || self.applied_bytes >= self.checkpoint_bytes(is_idle)
-                || self.was_restored
-                || is_due_for_space
-        };
+        let is_due = |is_idle| self.has_reached_threshold(index, is_idle) || is_due_for_space;
         if self.is_checkpointing {
             // If the running checkpoint was started only because the member was idle, throttle it now that writes have
             // resumed. Do not throttle it if the new writes are already enough for another checkpoint.

@@ -1,7 +1,7 @@
 //! The checkpoint thread. It makes the state durable so that the log can be truncated.
 
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -14,7 +14,7 @@ use quorate_state::KeyValue;
 
 use crate::engine::checkpoint_progress::RunningCheckpoint;
 use crate::engine::shared::Shared;
-use crate::mailbox::channels::ApplyInput;
+use crate::mailbox::channels::{ApplyInput, ApplyQueue};
 use crate::mailbox::inbox::Inbox;
 
 const POLL: Duration = Duration::from_millis(20);
@@ -35,7 +35,7 @@ struct UnwrittenChanges {
 
 /// Writes checkpoints in the background. Each checkpoint waits until the local log is durable up to the checkpoint's
 /// index, because a leader can commit entries before its own flush, and a checkpoint must not be ahead of the log.
-pub(crate) fn run(inputs: &Receiver<Checkpoint>, inbox: &Inbox, apply: &Sender<ApplyInput>, shared: &Shared) {
+pub(crate) fn run(inputs: &Receiver<Checkpoint>, inbox: &Inbox, apply: &ApplyQueue, shared: &Shared) {
     let (progress, mut unwritten) = (&shared.checkpoints, None::<UnwrittenChanges>);
     let (snapshots, mut has_rewrite_failed) = (&shared.files.snapshots, false);
     while let Some(mut checkpoint) = next_checkpoint(inputs, apply, shared, has_rewrite_failed) {
@@ -73,7 +73,7 @@ pub(crate) fn run(inputs: &Receiver<Checkpoint>, inbox: &Inbox, apply: &Sender<A
             Err(error) if is_shortage(&error) => progress.note_failure(NO_SPACE, &format!("{error:#}")),
             Err(error) => progress.note_failure(NO_WRITE, &format!("{error:#}")),
         }
-        let _ = apply.send(ApplyInput::CheckpointDone { has_failed });
+        apply.send(ApplyInput::CheckpointDone { has_failed });
     }
 }
 
@@ -90,7 +90,7 @@ pub(crate) fn needs_rewrite(files: &MemberFiles) -> bool {
 /// the apply thread decides when to repeat it.
 fn next_checkpoint(
     inputs: &Receiver<Checkpoint>,
-    apply: &Sender<ApplyInput>,
+    apply: &ApplyQueue,
     shared: &Shared,
     has_rewrite_failed: bool,
 ) -> Option<Checkpoint> {
@@ -98,7 +98,7 @@ fn next_checkpoint(
         let next = inputs.recv_timeout(CHECK_FILES_EVERY);
         let is_needed = (needs_rewrite(&shared.files) && !has_rewrite_failed) | shared.checkpoints.take_request();
         match next {
-            Err(RecvTimeoutError::Timeout) if is_needed => apply.send(ApplyInput::CheckpointNeeded).ok()?,
+            Err(RecvTimeoutError::Timeout) if is_needed => apply.send(ApplyInput::CheckpointNeeded),
             Err(RecvTimeoutError::Timeout) => {}
             Ok(_) | Err(RecvTimeoutError::Disconnected) => return next.ok(),
         }

@@ -151,7 +151,7 @@ impl Handle {
         let _admitted = if admitted.is_some() { admitted } else { admit(payload.len() as u64).await? };
         let receiver = self.shared.waiters.expect(token)?;
         let _give_up = GiveUp { waiters: &self.shared.waiters, inbox: &self.inbox, token };
-        self.inbox.send(MemberInput::Write { token, payload })?;
+        self.inbox.deliver(MemberInput::Write { token, payload })?;
         self.answer(receiver).await
     }
 
@@ -281,7 +281,7 @@ impl Handle {
         let began_us = clock::now().0;
         let _reading = self.shared.reading()?;
         let (sender, receiver) = oneshot::channel();
-        self.inbox.send(DriverInput::Read { level, sender })?;
+        self.inbox.deliver(DriverInput::Read { level, sender })?;
         self.answer(receiver).await?;
         if matches!(level, ReadLevel::Latest(_)) {
             if self.shared.current_at_us.load(Ordering::Acquire) == 0 {
@@ -313,7 +313,9 @@ impl Handle {
             return;
         }
         let is_initialized = *self.shared.initialized.borrow();
-        tokio::time::sleep(if is_initialized { usual } else { INITIALIZATION_POLL }).await;
+        let period_us = micros(if is_initialized { usual } else { INITIALIZATION_POLL });
+        // Tasks whose periods are multiples of each other then share their wake-ups.
+        tokio::time::sleep(Duration::from_micros(period_us - clock::now().0 % period_us)).await;
     }
 
     /// How often this member checks its readiness.

@@ -39,6 +39,12 @@ impl SharedJournal {
         journal
     }
 
+    /// Frees expired entries, and notices a step of the wall clock even if nothing is written.
+    pub(crate) fn review(&self) {
+        let expired = self.lock().take_expired(crate::system::clock::now());
+        drop(expired);
+    }
+
     /// This runs for every write, so it reads no clock.
     pub(super) fn record_author(&self, revision: i64, author: &ChangeAuthor) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).timeline.record_author(revision, author);
@@ -65,6 +71,15 @@ impl ApplyJournal {
         (self.retain_until_us, self.bytes_max) = (now.0 + RETAIN_US, bytes_max);
     }
 
+    /// Removes the entries if no archiver is active. Freeing them is slow, so the caller does that without the lock.
+    fn take_expired(&mut self, now: Time) -> VecDeque<Entry> {
+        if now.0 < self.retain_until_us {
+            return VecDeque::new();
+        }
+        self.bytes = 0;
+        std::mem::take(&mut self.entries)
+    }
+
     /// Must be called before `entries` are applied, and retains them if an archiver is active. `applied` is the current
     /// applied index, and `complete_us` is the last time at which the state at that index was known to be current.
     pub(super) fn begin(&mut self, now: Time, applied: Index, complete_us: u64, entries: &[Entry]) {
@@ -73,7 +88,6 @@ impl ApplyJournal {
             self.timeline.confirm(complete_us);
         }
         if now.0 >= self.retain_until_us {
-            (self.entries, self.bytes) = (VecDeque::new(), 0);
             return;
         }
         for entry in entries.iter().filter(|entry| entry.index > applied) {
@@ -144,7 +158,9 @@ mod tests {
         journal.retain_entries(Time(1), 2 * memory_of(&entry(1)));
         (2..=4).for_each(|index| apply(&mut journal, 2, index));
         assert_eq!((journal.entries(2, 9), journal.entries(3, 9)), (vec![], vec![entry(3), entry(4)]));
+        assert_eq!(journal.take_expired(Time(RETAIN_US)), []);
         (5..=70_000).for_each(|index| apply(&mut journal, 1 + RETAIN_US, index));
+        assert_eq!(journal.take_expired(Time(1 + RETAIN_US)), [entry(3), entry(4)]);
         assert_eq!((journal.entries.len(), journal.marks.len()), (0, MARKS_MAX));
     }
 

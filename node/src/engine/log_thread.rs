@@ -131,7 +131,8 @@ impl<D: Disk> LogThread<'_, D> {
             if self.shared.disk.is_low() {
                 self.measure()?;
             }
-            inbox.post(MemberInput::Written { upto });
+            // If the driver has exited, the next iteration notices that.
+            let _ = inbox.deliver(MemberInput::Written { upto });
             // Do this work after acknowledging the batch, so that it can delay only the next batch.
             self.log.prepare_next_segment()?;
             self.measure_if_due()?;

@@ -18,6 +18,8 @@ pub struct NodeStatus {
     pub monitored: Monitored,
     pub delays: DelayReport,
     pub slow: Option<SlowMark>,
+    /// See [`quorate_member::Member::knows_slow_disk`].
+    pub knows_slow_disk: bool,
     /// Why this member cannot serve clients although it hears from a leader.
     pub cut_off: Option<&'static str>,
     /// When this member last became leader; it may have stopped leading since.
@@ -39,6 +41,7 @@ impl NodeStatus {
             monitored: Monitored::default(),
             delays: DelayReport::default(),
             slow: None,
+            knows_slow_disk: false,
             cut_off: None,
             led_since_us: 0,
             failover_count: 0,

@@ -1,4 +1,4 @@
-//! Tests when the apply thread requests a checkpoint.
+//! Tests which thread applies entries, and when a checkpoint is requested.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,80 +9,123 @@ use quorate_datadir::checkpoints::Checkpoint;
 use quorate_member::encode_proposal;
 use quorate_raft::types::{Entry, MemberId, MemberInfo, Membership, Payload, Recovered, SnapshotMeta, Time, Token};
 use quorate_raft::{Node, Settings};
-use quorate_state::{Command, Machine, Put, StateWriter};
+use quorate_state::{ClusterVersion, Command, Machine, Put, StateReader, StateWriter};
 
-use super::apply::Applier;
+use super::apply::{Applier, ApplyWorker};
 use super::shared::Shared;
-use crate::mailbox::channels::ApplyInput;
+use crate::mailbox::channels::{ApplyInput, ApplyQueue};
+use crate::mailbox::handover::{NextPass, Worker, WorkerThread};
 use crate::mailbox::inbox;
+use crate::system::clock;
 
 const OWN: MemberId = MemberId(1);
 const LEADER: MemberId = MemberId(2);
-/// A timeout that is reached only if a test hangs.
-const HANGS_AFTER: Duration = Duration::from_secs(120);
 
-/// Returns an applier and a burst of entries. The burst is half as large as the threshold that triggers a checkpoint on
-/// a busy member.
-fn applier_and_burst(dir: &Path) -> (Applier, Vec<Entry>, Receiver<Checkpoint>) {
-    let members = [OWN, LEADER].map(|id| (id, MemberInfo::default())).into();
-    let config = Membership { voters: [OWN, LEADER].into(), members, ..Membership::default() };
-    let meta = SnapshotMeta { config, ..SnapshotMeta::default() };
-    let recovered = Recovered { snapshot: meta.clone(), ..Recovered::default() };
-    let shared = Arc::new(Shared::of(&Node::restart(Settings::lan(OWN), recovered, Time(0), 1), dir));
+struct ApplyBench {
+    worker: ApplyWorker,
+    queue: Arc<ApplyQueue>,
+    state: StateReader,
+    checkpoints: Receiver<Checkpoint>,
+    /// The number of large puts that are half of the threshold for a checkpoint on a busy member.
+    burst: u64,
+    last_index: u64,
+}
 
-    let put = Command::Put(Put { key: "key".into(), value: vec![0_u8; 64 << 10].into(), ..Put::default() });
-    let data = encode_proposal(LEADER, Token(1), &put);
-    let last = shared.memory.sizing().checkpoint_after.memory / 2 / data.len() as u64;
-    let burst = (1..=last).map(|index| Entry { term: 1, index, payload: Payload::Data(data.clone()) }).collect();
+const LARGE_BYTES: usize = 64 << 10;
 
-    let (sender, checkpoints) = mpsc::channel();
-    (Applier::new(&meta, inbox::channel().0, shared, sender, 1_000_000), burst, checkpoints)
+fn put(bytes: usize) -> Command {
+    Command::Put(Put { key: "key".into(), value: vec![0_u8; bytes].into(), ..Put::default() })
+}
+
+impl ApplyBench {
+    fn new(dir: &Path, checkpoint_every: u64) -> ApplyBench {
+        let members = [OWN, LEADER].map(|id| (id, MemberInfo::default())).into();
+        let config = Membership { voters: [OWN, LEADER].into(), members, ..Membership::default() };
+        let meta = SnapshotMeta { config, ..SnapshotMeta::default() };
+        let recovered = Recovered { snapshot: meta.clone(), ..Recovered::default() };
+        let shared = Arc::new(Shared::of(&Node::restart(Settings::lan(OWN), recovered, Time(0), 1), dir));
+        let burst = shared.memory.sizing().checkpoint_after.memory / 2 / LARGE_BYTES as u64;
+        let (sender, checkpoints) = mpsc::channel();
+        let applier = Applier::new(&meta, inbox::channel().0, shared, sender, checkpoint_every);
+        let (writer, queue) = (StateWriter::new(Machine::new()), Arc::new(ApplyQueue::default()));
+        let (state, worker) = (writer.reader(), ApplyWorker::new(applier, writer, queue.clone()));
+        ApplyBench { worker, queue, state, checkpoints, burst, last_index: 0 }
+    }
+
+    fn commit(&mut self, count: u64, command: &Command, thread: WorkerThread) -> NextPass {
+        let payload = Payload::Data(encode_proposal(LEADER, Token(1), command));
+        let entries = (1..=count).map(|n| Entry { term: 1, index: self.last_index + n, payload: payload.clone() });
+        self.queue.send(ApplyInput::Entries(entries.collect()));
+        self.last_index += count;
+        self.worker.work(thread).unwrap()
+    }
+
+    /// Applies large puts, and runs the worker again when it asks for that.
+    fn commit_and_idle(&mut self, count: u64) {
+        let next = self.commit(count, &put(LARGE_BYTES), WorkerThread::Own);
+        assert!(self.checkpoints.try_recv().is_err(), "no checkpoint is due while the member is busy");
+        let pause = Duration::from_micros(next.due.since(clock::now()));
+        assert!(pause <= Duration::from_secs(1), "the worker must set its timer");
+        std::thread::sleep(pause);
+        self.worker.work(WorkerThread::Own);
+    }
+
+    fn unapplied(&self) -> u64 {
+        self.last_index - self.state.overview().applied_index()
+    }
 }
 
 #[test]
-fn a_burst_of_writes_causes_no_checkpoint_while_the_member_is_busy() {
+fn a_burst_of_writes_is_checkpointed_only_once_the_member_is_idle() {
     let dir = tempfile::tempdir().unwrap();
-    let (applier, burst, checkpoints) = applier_and_burst(dir.path());
-    let (sender, inputs) = mpsc::channel();
-    assert!(sender.send(ApplyInput::Entries(burst)).is_ok());
-    drop(sender);
-    applier.run(StateWriter::new(Machine::new()), &inputs);
-    assert!(checkpoints.try_recv().is_err());
-}
-
-#[test]
-fn a_burst_of_writes_is_checkpointed_once_the_member_is_idle() {
-    let dir = tempfile::tempdir().unwrap();
-    let (applier, burst, checkpoints) = applier_and_burst(dir.path());
-    let count = burst.len();
-    let (sender, inputs) = mpsc::channel();
-    assert!(sender.send(ApplyInput::Entries(burst)).is_ok());
-    let thread = std::thread::spawn(move || applier.run(StateWriter::new(Machine::new()), &inputs));
-
-    let Checkpoint { meta, view, since, changes, .. } = checkpoints.recv_timeout(HANGS_AFTER).unwrap();
-    assert_eq!((meta.index, meta.term, view.applied_index()), (count as u64, 1, count as u64));
-    assert_eq!((since, changes.len()), (Some(0), count));
-    drop(sender);
-    thread.join().unwrap();
+    let mut bench = ApplyBench::new(dir.path(), 1_000_000);
+    let count = bench.burst;
+    bench.commit_and_idle(count);
+    let Checkpoint { meta, view, since, changes, .. } = bench.checkpoints.try_recv().unwrap();
+    assert_eq!((meta.index, meta.term, view.applied_index()), (count, 1, count));
+    assert_eq!((since, changes.len() as u64), (Some(0), count));
 }
 
 #[test]
 fn an_idle_checkpoint_is_throttled_by_a_few_writes_but_not_by_a_new_burst() {
     for is_burst in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let (applier, burst, checkpoints) = applier_and_burst(dir.path());
-        let later = burst.iter().map(|entry| Entry { index: entry.index + burst.len() as u64, ..entry.clone() });
-        let later = later.take(if is_burst { burst.len() } else { 1 }).collect();
-        let (sender, inputs) = mpsc::channel();
-        assert!(sender.send(ApplyInput::Entries(burst)).is_ok());
-        let thread = std::thread::spawn(move || applier.run(StateWriter::new(Machine::new()), &inputs));
-
-        let pace = checkpoints.recv_timeout(HANGS_AFTER).unwrap().pace;
+        let mut bench = ApplyBench::new(dir.path(), 1_000_000);
+        bench.commit_and_idle(bench.burst);
+        let pace = bench.checkpoints.try_recv().unwrap().pace;
         assert_eq!(pace.take_pause(), None);
-        assert!(sender.send(ApplyInput::Entries(later)).is_ok());
-        drop(sender);
-        thread.join().unwrap();
+        bench.commit(if is_burst { bench.burst } else { 1 }, &put(LARGE_BYTES), WorkerThread::Own);
         assert_eq!(pace.take_pause().is_none(), is_burst);
         assert_eq!(pace.take_pause(), None, "each request causes one pause");
     }
+}
+
+#[test]
+fn a_sender_leaves_entries_that_may_be_slow_to_the_apply_thread() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut bench = ApplyBench::new(dir.path(), 1_000_000);
+    let version = Command::ClusterVersion(ClusterVersion::V0_5);
+    for (count, command) in [(5, put(1)), (1, put(LARGE_BYTES)), (1, version), (1, Command::LeaseRevoke { id: 1 })] {
+        assert_eq!(bench.commit(count, &command, WorkerThread::Sender), NextPass::ON_OWN_THREAD);
+        bench.commit(1, &put(1), WorkerThread::Sender);
+        assert_eq!(bench.unapplied(), count + 1, "a brief entry must not overtake the others");
+        bench.worker.work(WorkerThread::Own);
+        assert_eq!(bench.unapplied(), 0);
+    }
+}
+
+#[test]
+fn a_sender_applies_brief_entries_and_leaves_their_checkpoint_to_the_apply_thread() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut bench = ApplyBench::new(dir.path(), 6);
+    bench.commit_and_idle(1);
+    assert!(bench.commit(4, &put(1), WorkerThread::Sender).may_lend);
+    assert_eq!(bench.commit(1, &put(1), WorkerThread::Sender), NextPass::ON_OWN_THREAD);
+    assert_eq!(bench.unapplied(), 0);
+    assert!(bench.checkpoints.try_recv().is_err());
+    assert!(
+        !bench.worker.work(WorkerThread::Own).unwrap().may_lend,
+        "only the apply thread may pause for a checkpoint"
+    );
+    assert_eq!(bench.checkpoints.try_recv().unwrap().changes.len(), 6);
 }

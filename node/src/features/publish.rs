@@ -11,7 +11,7 @@ use crate::features::founding;
 use crate::tls::Mode;
 
 /// How often the member checks that its entry in the configuration is current.
-const PUBLISH_EVERY: Duration = Duration::from_millis(500);
+const PUBLISH_EVERY: Duration = Duration::from_millis(400);
 
 /// Sets a peer URL's scheme according to the TLS mode. In `preferred` mode both schemes work, so the URL is unchanged.
 fn with_scheme_of(mode: Mode, url: &str) -> String {

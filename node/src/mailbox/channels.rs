@@ -1,6 +1,8 @@
 //! The messages that a member's threads exchange. Every module that sends these messages imports this module, so this
 //! module must not import any of them.
 
+use std::collections::VecDeque;
+
 use quorate_datadir::checkpoints::Staged;
 use quorate_log::MissingEntries;
 use quorate_member::objection::PeerCall;
@@ -10,6 +12,8 @@ use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Term};
 use quorate_raft::wire::Msg;
 use quorate_state::Event;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use super::handover::{Handover, WorkQueue, WorkerThread};
 
 /// A message to the driver from another thread.
 pub enum DriverInput {
@@ -172,6 +176,20 @@ pub(crate) enum ApplyInput {
     },
     /// Files of the member are damaged, and a checkpoint can replace them.
     CheckpointNeeded,
+}
+
+pub(crate) type ApplyQueue = Handover<VecDeque<ApplyInput>>;
+
+impl WorkQueue for VecDeque<ApplyInput> {
+    fn is_ready(&self) -> bool {
+        !self.is_empty()
+    }
+}
+
+impl ApplyQueue {
+    pub(crate) fn send(&self, input: ApplyInput) {
+        self.edit(WorkerThread::Own, |inputs| inputs.push_back(input));
+    }
 }
 
 /// The events of one revision, in order.

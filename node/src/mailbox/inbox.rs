@@ -7,29 +7,22 @@
 //! The driver reads the clock for each input, so that load cannot make a late message look timely.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
 use quorate_member::{CallError, ReadLevel, WakeCondition};
 use quorate_raft::io::ReadMode;
 
 use crate::mailbox::channels::{DriverInput, InputUrgency};
+use crate::mailbox::handover::{Handover, WorkQueue, Worker, WorkerThread};
 use crate::system::opaque::Opaque;
 
 /// The sending side of the driver's queues.
 #[derive(Clone, Debug)]
-pub struct Inbox(Arc<Opaque<Mailbox>>);
+pub struct Inbox(Arc<Opaque<Handover<Queues>>>);
 
 /// The receiving side, owned by the driver.
 #[derive(Debug)]
-pub(crate) struct Inputs(Arc<Opaque<Mailbox>>);
-
-#[derive(Debug, Default)]
-struct Mailbox {
-    queues: Mutex<Queues>,
-    /// Signaled when the driver's wakeup condition is met.
-    wakeup: Condvar,
-}
+pub(crate) struct Inputs(Arc<Opaque<Handover<Queues>>>);
 
 #[derive(Debug, Default)]
 struct Queues {
@@ -37,7 +30,7 @@ struct Queues {
     urgent_arrived: Arrived,
     requests: VecDeque<DriverInput>,
     requests_arrived: Arrived,
-    /// The driver's wakeup condition, while it is waiting.
+    /// The driver's wakeup condition, or `None` before it has started.
     awaited: Option<WakeCondition>,
     /// The number of reads that must be queued before they wake the driver.
     reads_min: usize,
@@ -91,14 +84,14 @@ impl Queues {
     }
 }
 
-impl Mailbox {
-    fn lock(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+impl WorkQueue for Queues {
+    fn is_ready(&self) -> bool {
+        self.awaited.is_some_and(|condition| self.satisfies(condition))
     }
 }
 
 pub(crate) fn channel() -> (Inbox, Inputs) {
-    let shared = Arc::new(Opaque::new(Mailbox::default()));
+    let shared = Arc::new(Opaque::new(Handover::default()));
     (Inbox(shared.clone()), Inputs(shared))
 }
 
@@ -106,28 +99,31 @@ impl Inbox {
     /// # Errors
     /// Queues an input. Fails with `Stopped` if the driver has exited.
     pub(crate) fn send(&self, input: impl Into<DriverInput>) -> Result<(), CallError> {
-        let input = input.into();
+        self.queue(input.into(), WorkerThread::Own)
+    }
+
+    /// Like [`Inbox::send`], but runs the driver on the calling thread if the member is quiet. That thread must have
+    /// the normal priority, and must hold no lock.
+    pub(crate) fn deliver(&self, input: impl Into<DriverInput>) -> Result<(), CallError> {
+        self.queue(input.into(), WorkerThread::Sender)
+    }
+
+    fn queue(&self, input: DriverInput, preferred: WorkerThread) -> Result<(), CallError> {
         let arrived = Arrived::of(&input);
-        let mut queues = self.0.lock();
-        if queues.is_over {
-            return Err(CallError::Stopped);
-        }
-        if input.is_request() {
-            queues.requests_arrived.add(arrived);
-            queues.requests.push_back(input);
-        } else {
-            queues.urgent_arrived.add(arrived);
-            queues.urgent.push(input);
-        }
-        let should_notify = queues.awaited.is_some_and(|condition| queues.satisfies(condition));
-        if should_notify {
-            queues.awaited = None;
-        }
-        drop(queues);
-        if should_notify {
-            self.0.wakeup.notify_one();
-        }
-        Ok(())
+        let refused = self.0.edit(preferred, |queues| {
+            if queues.is_over {
+                return Some(input);
+            }
+            if input.is_request() {
+                queues.requests_arrived.add(arrived);
+                queues.requests.push_back(input);
+            } else {
+                queues.urgent_arrived.add(arrived);
+                queues.urgent.push(input);
+            }
+            None
+        });
+        refused.map_or(Ok(()), |_| Err(CallError::Stopped))
     }
 
     /// Sends an input, or discards it if the driver has stopped. This is meant for threads that stop together with the
@@ -139,41 +135,38 @@ impl Inbox {
 
 impl Drop for Inputs {
     fn drop(&mut self) {
-        let mut queues = self.0.lock();
-        let left = std::mem::replace(&mut *queues, Queues { is_over: true, ..Queues::default() });
-        drop(queues);
+        let left = self.0.consume(|queues| std::mem::replace(queues, Queues { is_over: true, ..Queues::default() }));
         // Drop the inputs outside the lock, because dropping them wakes their senders, which may send again.
         drop(left);
     }
 }
 
 impl Inputs {
-    /// Waits until the queued inputs satisfy the wakeup condition, or until `limit` has passed. Reads satisfy the
-    /// condition only if at least `reads_min` reads are queued.
-    pub(crate) fn wait(&self, limit: Duration, condition: WakeCondition, reads_min: usize) {
-        let mut queues = self.0.lock();
-        queues.reads_min = reads_min;
-        if queues.satisfies(condition) {
-            return;
-        }
-        queues.awaited = Some(condition);
-        let waited = self.0.wakeup.wait_timeout_while(queues, limit, |queues| queues.awaited.is_some());
-        waited.unwrap_or_else(PoisonError::into_inner).0.awaited = None;
+    /// Runs the driver that `build` returns, until it ends.
+    pub(crate) fn serve<W: Worker + 'static>(self, build: impl FnOnce(Inputs) -> W) -> anyhow::Result<()> {
+        self.0.clone().serve(Box::new(build(self)))
+    }
+
+    /// Sets the condition under which the driver runs next. Reads satisfy it only if at least `reads_min` are queued.
+    pub(crate) fn expect(&self, condition: WakeCondition, reads_min: usize) {
+        self.0.consume(|queues| (queues.awaited, queues.reads_min) = (Some(condition), reads_min));
     }
 
     /// Takes all queued inputs other than requests, in order.
     pub(crate) fn urgent(&self) -> Vec<DriverInput> {
-        let mut queues = self.0.lock();
-        queues.urgent_arrived = Arrived::default();
-        std::mem::take(&mut queues.urgent)
+        self.0.consume(|queues| {
+            queues.urgent_arrived = Arrived::default();
+            std::mem::take(&mut queues.urgent)
+        })
     }
 
     /// Takes the oldest queued request.
     pub(crate) fn request(&self) -> Option<DriverInput> {
-        let mut queues = self.0.lock();
-        let next = queues.requests.pop_front()?;
-        queues.requests_arrived.remove(Arrived::of(&next));
-        Some(next)
+        self.0.consume(|queues| {
+            let next = queues.requests.pop_front()?;
+            queues.requests_arrived.remove(Arrived::of(&next));
+            Some(next)
+        })
     }
 }
 
@@ -186,13 +179,9 @@ mod tests {
 
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(30);
-
-    /// Whether the wait ends before its timeout.
     fn is_woken(inputs: &Inputs, condition: WakeCondition) -> bool {
-        let began = std::time::Instant::now();
-        inputs.wait(LONG, condition, 1);
-        began.elapsed() < LONG
+        inputs.expect(condition, 1);
+        inputs.0.consume(|queues| queues.is_ready())
     }
 
     fn write(number: u64) -> MemberInput {
@@ -236,15 +225,15 @@ mod tests {
             for mode in modes {
                 inbox.post(DriverInput::Read { level: ReadLevel::Latest(*mode), sender: oneshot::channel().0 });
             }
-            inputs.wait(Duration::ZERO, WakeCondition::AT_ONCE, 3);
-            assert_eq!(inputs.0.lock().satisfies(WakeCondition::AT_ONCE), expected, "{modes:?}");
+            inputs.expect(WakeCondition::AT_ONCE, 3);
+            assert_eq!(inputs.0.consume(|queues| queues.is_ready()), expected, "{modes:?}");
         }
     }
 
     #[test]
     fn the_driver_wakes_only_when_its_wake_condition_is_met() {
         let (inbox, inputs) = channel();
-        let satisfies = |condition| inputs.0.lock().satisfies(condition);
+        let satisfies = |condition| is_woken(&inputs, condition);
         let full_batch = WakeCondition { writes: 3, reads: false, due: None };
         (1..=2).for_each(|number| inbox.post(write(number)));
         inbox.post(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender: oneshot::channel().0 });
@@ -253,20 +242,8 @@ mod tests {
             satisfies(WakeCondition { reads: true, ..full_batch })
                 && satisfies(WakeCondition { writes: 2, ..full_batch })
         );
-        let waiting = std::thread::spawn({
-            let inputs = Inputs(inputs.0.clone());
-            move || {
-                let is_woken = is_woken(&inputs, full_batch);
-                // Dropping this second receiver would close the queues.
-                std::mem::forget(inputs);
-                is_woken
-            }
-        });
-        while inputs.0.lock().awaited.is_none() {
-            std::thread::yield_now();
-        }
         inbox.post(write(3));
-        assert!(waiting.join().expect("the thread does not panic"), "the third write should wake the driver");
+        assert!(satisfies(full_batch), "the third write should wake the driver");
         while inputs.request().is_some() {}
         assert!(!satisfies(WakeCondition::AT_ONCE), "inputs that were already consumed must not wake the driver");
         inbox.post(MemberInput::GiveUp { token: Token(1) });

@@ -11,9 +11,11 @@ use quorate_raft::types::SnapshotMeta;
 use quorate_state::{ClusterVersion, StateWriter};
 
 use crate::config::args::Args;
+use crate::engine::apply::ApplyWorker;
 use crate::engine::driver::{Driver, Outlets};
 use crate::engine::handle::Shared;
 use crate::engine::{apply, checkpoint_thread, log_thread};
+use crate::mailbox::channels::ApplyQueue;
 use crate::mailbox::inbox::{Inbox, Inputs};
 use crate::system::threads::spawn;
 use crate::system::{clock, memory};
@@ -61,12 +63,16 @@ impl Threads<'_> {
         at_start: &SnapshotMeta,
     ) -> Result<RunningThreads> {
         let (log_sender, log_batches) = mpsc::channel();
-        let (apply_sender, apply_inputs) = mpsc::channel();
+        let apply_queue = Arc::new(ApplyQueue::default());
         let (checkpoint_sender, checkpoints) = mpsc::channel();
         {
             let shared = self.shared.clone();
             spawn("memory", move || {
-                memory::watch(&shared.memory, || shared.note_data(), || shared.is_ending(), || *shared.resting.borrow())
+                let review = || {
+                    shared.note_data();
+                    shared.journal.review();
+                };
+                memory::watch(&shared.memory, review, || shared.is_ending(), || *shared.resting.borrow())
             })?;
         }
         let log = {
@@ -79,15 +85,16 @@ impl Threads<'_> {
             spawn("ends", move || renew_ends(&shared))?;
         }
         {
-            let (inbox, shared, apply) = (self.inbox.clone(), self.shared.clone(), apply_sender.clone());
+            let (inbox, shared, apply) = (self.inbox.clone(), self.shared.clone(), apply_queue.clone());
             spawn("checkpoint", move || checkpoint_thread::run(&checkpoints, &inbox, &apply, &shared))?;
         }
         let every = self.args.snapshot_count;
         let applier = apply::Applier::new(at_start, self.inbox.clone(), self.shared.clone(), checkpoint_sender, every);
-        spawn("apply", move || applier.run(state, &apply_inputs))?;
+        let worker = ApplyWorker::new(applier, state, apply_queue.clone());
+        spawn("apply", move || worker.run())?;
         let out = Outlets {
             log: log_sender,
-            apply: apply_sender,
+            apply: apply_queue,
             peers,
             shared: self.shared,
             is_activated,
@@ -96,7 +103,7 @@ impl Threads<'_> {
         };
         let ending = self.ending;
         let driver = spawn("driver", move || {
-            let result = Driver::new(member, inputs, Box::new(clock::now), out).run();
+            let result = inputs.serve(|inputs| Driver::new(member, inputs, Box::new(clock::now), out));
             drop(ending);
             result
         })?;

@@ -30,6 +30,8 @@ use sources::{MemoryBound, MemoryReading, field, levels};
 
 /// How often the process's memory use is sampled during writes. The memory limits are read once per `SURVEY_EVERY`.
 const SAMPLE_INTERVAL_US: u64 = 10_000;
+/// Writes must add this much before another sample is worth its cost.
+const SAMPLE_AFTER_BYTES: u64 = 64 << 10;
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
 /// Replaces `SURVEY_EVERY` while there are no writes.
 const RESTING_SURVEY_EVERY: Duration = Duration::from_secs(4);
@@ -68,6 +70,7 @@ pub struct Memory {
     allowed: AtomicU64,
     is_low: AtomicBool,
     sampled_us: AtomicU64,
+    sampled_at_bytes: AtomicU64,
     /// The permits for large commands in flight, one permit per KiB.
     large: GrowingSemaphore,
     /// In the order of [`PortKind`].
@@ -94,6 +97,7 @@ impl Memory {
             allowed: AtomicU64::new(u64::MAX),
             is_low: AtomicBool::new(false),
             sampled_us: AtomicU64::new(0),
+            sampled_at_bytes: AtomicU64::new(0),
             large: GrowingSemaphore::default(),
             budgets: PortKind::ALL.map(ClientBudgets::of),
         };
@@ -235,10 +239,15 @@ impl Memory {
         self.is_low.load(Ordering::Relaxed)
     }
 
-    /// Samples the process's memory use unless that was done recently. Cheap enough to call from the driver loop.
-    pub(crate) fn sample_usage(&self, now_us: u64) {
-        if now_us.saturating_sub(self.sampled_us.load(Ordering::Relaxed)) >= SAMPLE_INTERVAL_US {
+    /// Samples the process's memory use, unless that was done recently or little was written since. `written_bytes` is
+    /// a figure that writes raise by their size. Cheap enough to call from the driver loop.
+    pub(crate) fn sample_usage(&self, now_us: u64, written_bytes: u64) {
+        let has_changed = written_bytes.abs_diff(self.sampled_at_bytes.load(Ordering::Relaxed)) >= SAMPLE_AFTER_BYTES;
+        if (has_changed || self.is_low())
+            && now_us.saturating_sub(self.sampled_us.load(Ordering::Relaxed)) >= SAMPLE_INTERVAL_US
+        {
             self.sampled_us.store(now_us, Ordering::Relaxed);
+            self.sampled_at_bytes.store(written_bytes, Ordering::Relaxed);
             self.weigh();
         }
     }

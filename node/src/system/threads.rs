@@ -11,16 +11,18 @@ pub(crate) fn spawn<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> Result<std::thread::JoinHandle<T>> {
-    let guarded = move || {
-        let abort_guard = AbortOnPanic;
-        let value = body();
-        std::mem::forget(abort_guard);
-        value
-    };
     std::thread::Builder::new()
         .name(name.to_owned())
-        .spawn(guarded)
+        .spawn(|| abort_on_panic(body))
         .with_context(|| format!("cannot start thread {name}"))
+}
+
+/// Runs `body`, and aborts the process if it panics, even on a thread that would catch the panic.
+pub(crate) fn abort_on_panic<T>(body: impl FnOnce() -> T) -> T {
+    let abort_guard = AbortOnPanic;
+    let value = body();
+    std::mem::forget(abort_guard);
+    value
 }
 
 /// Runs `work` at low priority on a new thread. A pooled thread is not used, because it could not raise its priority

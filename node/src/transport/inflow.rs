@@ -20,6 +20,8 @@ use crate::tls::Stream;
 
 /// The member stops reading from a connection while this many KiB of its input are waiting for the driver.
 const WAITING_KIB_MAX: u32 = 64 << 10;
+/// Larger inputs are left to the driver's thread, so that this thread keeps reading heartbeats.
+const HANDLED_HERE_KIB_MAX: u32 = 32;
 
 /// Fails when the connection breaks, and returns `Ok` if its sender has abandoned it.
 pub(super) async fn receive(stream: Stream, local: &Local, hello: &Hello, is_acknowledged: bool) -> Result<()> {
@@ -83,7 +85,8 @@ async fn pass_on(
         traffic.contact().note_heard(clock::now());
         let kib = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX).min(WAITING_KIB_MAX);
         let buffer_permit = buffer_permit.clone().acquire_many_owned(kib).await?;
-        local.inbox.send(DriverInput::Peer { from, inputs, buffer_permit })?;
+        let input = DriverInput::Peer { from, inputs, buffer_permit };
+        if kib <= HANDLED_HERE_KIB_MAX { local.inbox.deliver(input) } else { local.inbox.send(input) }?;
     }
 }
 

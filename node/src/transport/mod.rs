@@ -249,6 +249,8 @@ struct Peer {
     control: Queue,
     bulk: Queue,
     control_msgs: Vec<Msg>,
+    /// Messages outside consensus. They share a write with `control_msgs`.
+    posted: Vec<Frame>,
     appends: Vec<Msg>,
     /// Client writes to forward to the leader.
     forwards: Vec<PeerMessage>,
@@ -319,6 +321,7 @@ impl Peers {
             control: dial(local, runtime, id, ConnectionPurpose::Control),
             bulk: dial(local, runtime, id, ConnectionPurpose::Bulk),
             control_msgs: Vec::new(),
+            posted: Vec::new(),
             appends: Vec::new(),
             forwards: Vec::new(),
             used: crate::system::clock::now(),
@@ -348,10 +351,9 @@ impl Peers {
                 peer.appends.clear();
                 unsent.push(MemberInput::Dropped { to });
             }
-            if peer.appends.is_empty() && peer.control_msgs.is_empty() && peer.forwards.is_empty() {
-                continue;
+            if !(peer.appends.is_empty() && peer.control_msgs.is_empty() && peer.forwards.is_empty()) {
+                peer.used = crate::system::clock::now();
             }
-            peer.used = crate::system::clock::now();
             if !peer.appends.is_empty() && !peer.bulk.push(Frame::of_msgs(std::mem::take(&mut peer.appends))) {
                 unsent.push(MemberInput::Dropped { to });
             }
@@ -359,7 +361,10 @@ impl Peers {
                 unsent.extend(peer.push_forwards(to));
             }
             if !peer.control_msgs.is_empty() {
-                peer.control.push(vec![Frame::Msgs(std::mem::take(&mut peer.control_msgs))]);
+                peer.posted.push(Frame::Msgs(std::mem::take(&mut peer.control_msgs)));
+            }
+            if !peer.posted.is_empty() {
+                peer.control.push(std::mem::take(&mut peer.posted));
             }
         }
         unsent
@@ -376,8 +381,7 @@ impl Peers {
         self.local.versions.all()
     }
 
-    /// Sends a message to a peer. Forwarded client writes are batched until the next [`Peers::flush`]; all other
-    /// messages are sent at once.
+    /// Queues a message, which is sent by the next [`Peers::flush`].
     pub(crate) fn post(&mut self, to: MemberId, message: PeerMessage) {
         let version = self.local.versions.of(to);
         let peer = self.peer(to);
@@ -387,9 +391,9 @@ impl Peers {
             PeerMessage::ForwardRefused { number, term, refusal } => {
                 let refusal = refusal.for_version(version);
                 let message = PeerMessage::ForwardRefused { number, term, refusal };
-                peer.control.push(vec![Frame::Peer(message)]);
+                peer.posted.push(Frame::Peer(message));
             }
-            message => drop(peer.control.push(vec![Frame::Peer(message)])),
+            message => peer.posted.push(Frame::Peer(message)),
         }
     }
 

@@ -96,7 +96,15 @@ impl StateWriter {
         let mut live = self.0.0.live();
         // Drop the cached view, which would prevent modification in place.
         live.view = None;
-        StateTurn { shared: &self.0.0, live: Some(live), aside: None }
+        StateTurn { shared: &self.0.0, live: Some(live), aside: None, keeps_lock: false }
+    }
+
+    /// Begins a turn for a few entries that satisfy [`Command::is_brief`], unless a reader holds the lock. The turn
+    /// never waits for a reader, because it keeps the lock until it is published.
+    pub fn try_brief_turn(&mut self) -> Option<StateTurn<'_>> {
+        let mut live = self.0.0.live.try_lock().ok()?;
+        live.view = None;
+        Some(StateTurn { shared: &self.0.0, live: Some(live), aside: None, keeps_lock: true })
     }
 }
 
@@ -112,6 +120,7 @@ pub struct StateTurn<'a> {
     live: Option<MutexGuard<'a, Live>>,
     /// A clone of the state that the writer modifies after releasing the lock. Readers meanwhile see the earlier state.
     aside: Option<Machine>,
+    keeps_lock: bool,
 }
 
 /// The result of publishing a batch of changes.
@@ -135,7 +144,7 @@ impl StateTurn<'_> {
     pub fn apply(&mut self, index: u64, term: u64, command: Option<&Command>) -> Applied {
         if let Some(live) = &mut self.live {
             let is_brief = command.is_none_or(|command| command.is_brief() || is_bounded(command));
-            if is_brief && self.shared.waiting.load(Ordering::Relaxed) == 0 {
+            if is_brief && (self.keeps_lock || self.shared.waiting.load(Ordering::Relaxed) == 0) {
                 return live.machine.apply(index, term, command);
             }
             self.step_aside();

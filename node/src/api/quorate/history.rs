@@ -35,17 +35,20 @@ impl History for Call<HistoryApi> {
         let range = Range { range: keys, revision: 1, ..Range::default() };
         let view = self.reads.view(self.caller(), &metadata, false, ReadQuery::Range(&range)).await?;
         range.validate().map_err(status::of_state)?;
-        let reading = self.scans.run(self.caller(), false, self, move |api| {
+        let time_us = request.time_us;
+        let reading = self.scans.run_long(self.caller(), move || {
             responder.reserve(PAGE_BYTES)?;
-            let mut page = if request.start_revision > 0 {
+            let page = if request.start_revision > 0 {
                 page_of(&view, &range.range, &request)?
             } else {
                 ChangesResponse { locked_keys: locked_keys(&view, &range.range), ..ChangesResponse::default() }
             };
-            api.describe_changes(&view, request.time_us, &mut page);
-            Ok(page)
+            Ok((view, page))
         });
-        reading.await.map(Response::new)
+        // A scan can have a low priority, so it must not hold the journal's lock, for which the driver can wait.
+        let (view, mut page) = reading.await?;
+        self.describe_changes(&view, time_us, &mut page);
+        Ok(Response::new(page))
     }
 }
 

@@ -1,8 +1,9 @@
 //! The member's event loop: it receives inputs, steps [`quorate_member::Member`] and executes the resulting effects.
 //! `Member` makes all decisions about requests and consensus.
 //!
-//! The driver is one thread and never blocks on a disk, a socket or a long-held lock. The log thread flushes, the apply
-//! thread applies, and each connection has its own task.
+//! The driver never blocks on a disk, a socket or a long-held lock. The log thread flushes, the apply thread applies
+//! whatever may be slow, and each connection has its own task. The driver has a thread of its own, but while requests
+//! arrive one by one, the thread that has an input runs it; see [`crate::mailbox::handover`].
 
 mod status;
 
@@ -10,13 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
-use std::time::Duration;
 
 use quorate_datadir::checkpoints::{NoMemoryToLoad, Staged};
 use quorate_datadir::halted::HaltRecord;
 use quorate_log::MissingEntries;
 use quorate_member::objection::{PeerCall, StartingPoint};
-use quorate_member::{CallError, Member, MemberEffect, MemberInput, OwnSpace, ReadBatches, ReadLevel, WakeCondition};
+use quorate_member::sizing::LogBytes;
+use quorate_member::{CallError, Member, MemberEffect, MemberInput, OwnSpace, ReadBatches, ReadLevel};
 use quorate_raft::io::{RaftEvent, ReadMode};
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Record, SnapshotMeta, Time, Token, WriteSeq};
 use quorate_raft::wire::Msg;
@@ -24,7 +25,8 @@ use quorate_state::ClusterVersion;
 use tokio::sync::oneshot;
 
 use crate::engine::shared::Shared;
-use crate::mailbox::channels::{ApplyInput, DriverInput, PeerInput};
+use crate::mailbox::channels::{ApplyInput, ApplyQueue, DriverInput, PeerInput};
+use crate::mailbox::handover::{NextPass, Worker, WorkerThread};
 use crate::mailbox::inbox::Inputs;
 use crate::transport::{Peers, fitting_answer};
 
@@ -32,6 +34,8 @@ use status::Counts;
 
 /// Maximum number of inputs that are handled before their effects are submitted. This bounds latency under load.
 const BATCH_INPUTS_MAX: usize = 4096;
+/// The same limit on the thread of a sender, which has other work.
+const BORROWED_INPUTS_MAX: usize = 16;
 /// The maximum number of requests that are taken from the queue before a peer's response is handled. These requests
 /// arrived without waking the driver. The number is small enough not to delay the response.
 const UNSEEN_MAX: usize = 256;
@@ -44,7 +48,7 @@ const FIRST_SWEEPS_US: u64 = 10_000;
 /// The destinations of the member's effects.
 pub(crate) struct Outlets {
     pub log: Sender<Vec<(WriteSeq, Record)>>,
-    pub apply: Sender<ApplyInput>,
+    pub apply: Arc<ApplyQueue>,
     pub peers: Peers,
     pub shared: Arc<Shared>,
     pub is_activated: bool,
@@ -74,8 +78,13 @@ pub(crate) struct Driver {
     clock: DriverClock,
     out: Outlets,
     to_write: Vec<(WriteSeq, Record)>,
+    to_apply: Vec<ApplyInput>,
+    /// Whether reads have been left in the queue, because a ReadIndex request was in flight.
+    has_deferred_reads: bool,
     /// The log is durable up to this write sequence number.
     written: WriteSeq,
+    /// The size of all records that were submitted to the log.
+    logged_bytes: u64,
     /// Messages that are held until their log write is durable.
     sends: VecDeque<(WriteSeq, MemberId, Msg)>,
     callers: BTreeMap<Token, PendingRequest>,
@@ -84,7 +93,8 @@ pub(crate) struct Driver {
     space: OwnSpace,
     counts: Counts,
     swept: Time,
-    is_over: bool,
+    /// Set once the driver has ended. After an error, the member must send no further messages.
+    outcome: Option<anyhow::Result<()>>,
 }
 
 /// The current disk, memory and quota status.
@@ -99,29 +109,24 @@ pub(crate) fn own_space(shared: &Shared) -> OwnSpace {
     }
 }
 
-impl Driver {
-    pub(crate) fn new(member: Member, inbox: Inputs, clock: DriverClock, out: Outlets) -> Driver {
-        Driver {
-            reads: member.read_batches(),
-            member,
-            inbox,
-            clock,
-            space: own_space(&out.shared),
-            out,
-            to_write: Vec::new(),
-            written: WriteSeq(0),
-            sends: VecDeque::new(),
-            callers: BTreeMap::new(),
-            staged: None,
-            counts: Counts::default(),
-            swept: Time(0),
-            is_over: false,
+impl Worker for Driver {
+    fn work(&mut self, thread: WorkerThread) -> Option<NextPass> {
+        if self.outcome.is_none()
+            && let Err(error) = self.pass(thread)
+        {
+            self.outcome = Some(Err(error));
         }
+        self.outcome.is_none().then(|| self.next_pass())
     }
 
-    /// Runs until asked to stop. An error is fatal: the member must send no further messages.
-    pub(crate) fn run(mut self) -> anyhow::Result<()> {
-        let result = self.serve();
+    fn finish(mut self: Box<Self>) -> anyhow::Result<()> {
+        let outcome = self.outcome.take().unwrap_or(Ok(()));
+        // A halt must outlast a restart.
+        if let Some(halt) = outcome.as_ref().err().and_then(|error| error.downcast_ref::<HaltRecord>())
+            && let Err(error) = halt.write(&self.out.shared.files.dir)
+        {
+            tracing::error!("the halt cannot be recorded, so do not restart this member: {error:#}");
+        }
         let mut last = Vec::new();
         self.member.end(&mut last);
         for effect in last {
@@ -134,27 +139,52 @@ impl Driver {
         // The remaining requests were never passed to the `Member`, so they were not executed.
         self.out.shared.waiters.end();
         self.out.shared.replication.end();
-        result
+        outcome
+    }
+}
+
+impl Driver {
+    pub(crate) fn new(member: Member, inbox: Inputs, clock: DriverClock, mut out: Outlets) -> Driver {
+        out.peers.set_members(member.config());
+        out.peers.set_facts(member.admission_facts(out.version_at_start));
+        Driver {
+            reads: member.read_batches(),
+            member,
+            inbox,
+            clock,
+            space: own_space(&out.shared),
+            out,
+            to_write: Vec::new(),
+            to_apply: Vec::new(),
+            has_deferred_reads: false,
+            written: WriteSeq(0),
+            logged_bytes: 0,
+            sends: VecDeque::new(),
+            callers: BTreeMap::new(),
+            staged: None,
+            counts: Counts::default(),
+            swept: Time(0),
+            outcome: None,
+        }
     }
 
-    fn serve(&mut self) -> anyhow::Result<()> {
-        self.out.peers.set_members(self.member.config());
-        self.share_facts();
-        while !self.is_over {
-            self.take_inputs()?;
-            self.tick()?;
-            let now = (self.clock)();
-            let sweep_every_us = if self.member.needs_first_version() { FIRST_SWEEPS_US } else { SWEEP_EVERY_US };
-            if now.since(self.swept) >= sweep_every_us {
-                self.swept = now;
-                self.out.peers.forget_removed_members(now, self.member.config());
-                self.step(now, MemberInput::Versions(self.out.peers.versions()))?;
-                self.step(now, MemberInput::BlockedLinks(self.out.peers.check_links(now)))?;
-                self.share_facts();
-            }
-            self.submit(now)?;
-            self.publish_if_due(now);
+    /// Handles the queued inputs and the expired timers, and submits their effects.
+    fn pass(&mut self, thread: WorkerThread) -> anyhow::Result<()> {
+        self.take_inputs(thread)?;
+        self.note_space()?;
+        self.tick()?;
+        let now = (self.clock)();
+        let sweep_every_us = if self.member.needs_first_version() { FIRST_SWEEPS_US } else { SWEEP_EVERY_US };
+        if now.since(self.swept) >= sweep_every_us {
+            self.swept = now;
+            self.out.peers.forget_removed_members(now, self.member.config());
+            self.step(now, MemberInput::Versions(self.out.peers.versions()))?;
+            self.step(now, MemberInput::BlockedLinks(self.out.peers.check_links(now)))?;
+            self.share_facts();
         }
+        self.submit(now)?;
+        self.submit_commits(thread);
+        self.publish_if_due(now);
         Ok(())
     }
 
@@ -162,11 +192,10 @@ impl Driver {
         self.out.peers.set_facts(self.member.admission_facts(self.out.version_at_start));
     }
 
-    /// Waits for input and handles everything that has arrived. The clock is read again for each input, so that an
-    /// input that is handled late does not get an earlier timestamp.
-    fn take_inputs(&mut self) -> anyhow::Result<()> {
-        let condition = self.wait();
-        if !condition.reads {
+    /// Handles the inputs that have arrived. The clock is read again for each input, so that an input
+    /// that is handled late does not get an earlier timestamp.
+    fn take_inputs(&mut self, thread: WorkerThread) -> anyhow::Result<()> {
+        if self.has_deferred_reads {
             // Reads may have been queued while a ReadIndex request was in flight. Submit them before handling the
             // response to that request, so that they join the next ReadIndex request, which the response starts.
             for _ in 0..UNSEEN_MAX {
@@ -175,8 +204,13 @@ impl Driver {
             }
             self.submit_reads()?;
         }
-        for _ in 0..BATCH_INPUTS_MAX {
+        let is_own_thread = thread == WorkerThread::Own;
+        for _ in 0..if is_own_thread { BATCH_INPUTS_MAX } else { BORROWED_INPUTS_MAX } {
             self.take_urgent()?;
+            if is_own_thread {
+                // The apply thread can work while this one handles a long batch.
+                self.submit_commits(thread);
+            }
             let Some(input) = self.inbox.request() else { break };
             self.take((self.clock)(), input)?;
         }
@@ -202,27 +236,31 @@ impl Driver {
             return Ok(());
         }
         self.take_urgent()?;
-        if !self.member.is_resting() {
-            self.out.shared.memory.sample_usage(now.0);
-        }
-        let space = own_space(&self.out.shared);
-        if std::mem::replace(&mut self.space, space) != space {
-            self.step(now, MemberInput::Space(space))?;
-        }
         if self.member.deadline() <= now { self.step(now, MemberInput::Tick) } else { Ok(()) }
     }
 
-    fn wait(&self) -> WakeCondition {
+    fn note_space(&mut self) -> anyhow::Result<()> {
+        let now = (self.clock)();
+        // A put that keeps its value adds more to the state than to the log.
+        let written_bytes = self.logged_bytes + self.out.shared.state.overview().size_bytes();
+        self.out.shared.memory.sample_usage(now.0, written_bytes);
+        let space = own_space(&self.out.shared);
+        if std::mem::replace(&mut self.space, space) == space {
+            Ok(())
+        } else {
+            self.step(now, MemberInput::Space(space))
+        }
+    }
+
+    fn next_pass(&mut self) -> NextPass {
         let now = (self.clock)();
         let condition = self.member.wake_condition(now);
         let (reads_min, reads_due) = self.reads.wake_condition(now);
-        let reads_due = reads_due.filter(|_| condition.reads);
-        // The status of a resting member changes little, and is published whenever a heartbeat wakes the driver.
-        let publish_due = (!self.member.is_resting()).then(|| self.counts.publish_due());
-        let dues = [Some(self.member.deadline()), publish_due, condition.due, reads_due];
-        let due = dues.into_iter().flatten().min().unwrap_or(now);
-        self.inbox.wait(Duration::from_micros(due.since(now)), condition, reads_min);
-        condition
+        self.inbox.expect(condition, reads_min);
+        self.has_deferred_reads = !condition.reads;
+        let dues = [self.status_due(), condition.due, reads_due.filter(|_| condition.reads)];
+        let due = dues.into_iter().flatten().fold(self.member.deadline(), Time::min);
+        NextPass { due, may_lend: self.member.is_quiet(now) && self.reads.is_quiet(now) }
     }
 
     fn take(&mut self, now: Time, input: DriverInput) -> anyhow::Result<()> {
@@ -284,7 +322,7 @@ impl Driver {
                 self.stop_with_error(now, &why)
             }
             DriverInput::Called { call, caller_urls } => self.on_call(&call, caller_urls),
-            DriverInput::Halt { why } => Err(self.halt(HaltRecord::new(why))),
+            DriverInput::Halt { why } => Err(HaltRecord::new(why).into()),
             DriverInput::NoMemoryToLoad => self.step(now, MemberInput::WriteFailed).and(Err(NoMemoryToLoad.into())),
             DriverInput::TooOld { why } => self.stop_with_error(now, &why),
         }
@@ -338,7 +376,7 @@ impl Driver {
                 if let Some(last) = entries.last() {
                     self.out.shared.stages.note_committed(last.index, now);
                 }
-                self.apply(ApplyInput::Entries(entries));
+                self.to_apply.push(ApplyInput::Entries(entries));
             }
             MemberEffect::SendSnapshot { to, term } => self.out.peers.send_snapshot(to, term),
             MemberEffect::Install { meta } => self.install(&meta),
@@ -361,7 +399,7 @@ impl Driver {
             }
             MemberEffect::Event(event) => return self.on_event(now, &event),
             MemberEffect::DisconnectClients => drop(self.out.shared.leaving.send_replace(true)),
-            MemberEffect::End => self.is_over = true,
+            MemberEffect::End => self.outcome = Some(Ok(())),
         }
         Ok(())
     }
@@ -369,7 +407,7 @@ impl Driver {
     fn install(&mut self, meta: &SnapshotMeta) {
         let staged = self.staged.take().expect("only a staged snapshot is installed");
         assert_eq!(staged.meta, *meta, "the staged snapshot must match the snapshot to install");
-        self.apply(ApplyInput::Install(staged));
+        self.to_apply.push(ApplyInput::Install(staged));
     }
 
     /// Returns consecutive entries from the start of `range`, up to the response size limit.
@@ -377,18 +415,28 @@ impl Driver {
         fitting_answer((range.first..=range.last).map_while(|index| self.member.node().entry_at(index)))
     }
 
-    fn apply(&self, input: ApplyInput) {
-        self.out.apply.send(input).expect("the apply thread lives as long as the driver");
+    /// A sender that runs the driver also applies the entries, if they are brief.
+    fn submit_commits(&mut self, thread: WorkerThread) {
+        if !self.to_apply.is_empty() {
+            self.out.apply.edit(thread, |inputs| inputs.extend(self.to_apply.drain(..)));
+        }
     }
 
     /// Submits this iteration's writes to the log as one batch, and its messages as one batch per peer.
     fn submit(&mut self, now: Time) -> anyhow::Result<()> {
-        if !self.to_write.is_empty() {
-            let batch = std::mem::take(&mut self.to_write);
-            // If the log thread has exited, its error is already in the inbox.
-            let _ = self.out.log.send(batch);
+        loop {
+            if !self.to_write.is_empty() {
+                let batch = std::mem::take(&mut self.to_write);
+                self.logged_bytes += LogBytes::of_batch(batch.iter().map(|(_, record)| record), 0).memory;
+                // If the log thread has exited, its error is already in the inbox.
+                let _ = self.out.log.send(batch);
+            }
+            let unsent = self.out.peers.flush();
+            if unsent.is_empty() {
+                return Ok(());
+            }
+            unsent.into_iter().try_for_each(|unsent| self.step(now, unsent))?;
         }
-        self.out.peers.flush().into_iter().try_for_each(|unsent| self.step(now, unsent))
     }
 
     fn read_at(&mut self, token: Token, index: Index) {
@@ -405,7 +453,7 @@ impl Driver {
             if is_applied {
                 let _ = sender.send(Ok(()));
             } else {
-                self.apply(ApplyInput::ReadAt { index, sender });
+                self.to_apply.push(ApplyInput::ReadAt { index, sender });
             }
         }
     }
@@ -429,15 +477,7 @@ impl Driver {
         let (node, applied) = (self.member.node(), self.out.shared.state.overview());
         let Some(objection) = self.out.starting_point.objection(node, applied.catalog(), call) else { return Ok(()) };
         let why = format!("member {} at {} {objection}", call.caller, caller_urls.join(","));
-        Err(self.halt(HaltRecord { why, witness_urls: caller_urls }))
-    }
-
-    /// Records the halt, so that it outlasts a restart. Returns the error that ends the driver.
-    fn halt(&self, record: HaltRecord) -> anyhow::Error {
-        if let Err(error) = record.write(&self.out.shared.files.dir) {
-            tracing::error!("the halt cannot be recorded, so do not restart this member: {error:#}");
-        }
-        record.into()
+        Err(HaltRecord { why, witness_urls: caller_urls }.into())
     }
 
     fn on_event(&mut self, now: Time, event: &RaftEvent) -> anyhow::Result<()> {
@@ -446,10 +486,10 @@ impl Driver {
             RaftEvent::ConfigActive { config, .. } => self.out.peers.set_members(config),
             RaftEvent::ConfigCommitted { at, config } => self.out.peers.set_committed(*at, Arc::new(config.clone())),
             RaftEvent::Reverted { held, last_index } => {
-                return Err(self.halt(HaltRecord::new(format!(
+                anyhow::bail!(HaltRecord::new(format!(
                     "its log, which ends at index {last_index}, lacks the entry that it acknowledged at index {held}: its disk \
                      was lost, replaced or rolled back"
-                ))));
+                )));
             }
             _ => {}
         }

@@ -11,11 +11,10 @@ use super::Driver;
 use crate::engine::status::NodeStatus;
 use crate::transport::REMOVED;
 
-/// How often the status is published while the member is busy.
-const STATUS_EVERY_US: u64 = 20_000;
-/// How often the status is published while the member is idle. The interval is longer because few other events wake an
-/// idle member.
-const STATUS_AT_REST_US: u64 = 250_000;
+/// Events publish the status at once. Otherwise it is published at most this often, when the driver runs anyway.
+const STATUS_EVERY_US: u64 = 40_000;
+/// The greatest age of the status. It needs a timer only if heartbeats are rare or missing.
+const STATUS_AGE_US_MAX: u64 = 250_000;
 /// How often a warning is repeated while its cause lasts.
 const WARN_EVERY_US: u64 = 60_000_000;
 
@@ -24,8 +23,6 @@ const WARN_EVERY_US: u64 = 60_000_000;
 pub(super) struct Counts {
     pub(super) inputs: u64,
     published: Time,
-    /// The value of `inputs` when the status was last published.
-    published_inputs: u64,
     leader_changes: u64,
     elections: Elections,
     lags: MemberLags,
@@ -41,11 +38,6 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    pub(super) fn publish_due(&self) -> Time {
-        let is_at_rest = self.inputs == self.published_inputs;
-        self.published.after(if is_at_rest { STATUS_AT_REST_US } else { STATUS_EVERY_US })
-    }
-
     fn log_delays(&mut self, now: Time, is_stalled: bool, slow: Option<SlowMark>) {
         let is_due = |warned: Option<Time>| warned.is_none_or(|at| now.since(at) >= WARN_EVERY_US);
         if is_stalled && is_due(self.warned_of_stall) {
@@ -128,15 +120,20 @@ fn log_event(event: &RaftEvent) {
 }
 
 impl Driver {
+    /// The status of a resting member changes little, and heartbeats keep it current.
+    pub(super) fn status_due(&self) -> Option<Time> {
+        (!self.member.is_resting()).then(|| self.counts.published.after(STATUS_AGE_US_MAX))
+    }
+
     pub(super) fn publish_if_due(&mut self, now: Time) {
-        if now >= self.counts.publish_due() {
+        if now.since(self.counts.published) >= STATUS_EVERY_US {
             self.publish(now);
         }
     }
 
     pub(super) fn publish(&mut self, now: Time) {
         let counts = &mut self.counts;
-        (counts.published, counts.published_inputs) = (now, counts.inputs);
+        counts.published = now;
         let raft = self.member.node().status();
         counts.elections.observe(now, raft.term);
         counts.lags.observe(now, &raft);
@@ -150,6 +147,7 @@ impl Driver {
             raft,
             delays: self.member.delays(),
             slow,
+            knows_slow_disk: self.member.knows_slow_disk(now),
             cut_off,
             at_us: now.0,
             leader_changes: counts.leader_changes,

@@ -24,7 +24,6 @@ struct Bench {
     time: Arc<AtomicU64>,
     buffer_permit: Arc<Semaphore>,
     _batches: Receiver<Vec<(WriteSeq, Record)>>,
-    _to_apply: Receiver<ApplyInput>,
     _dir: CheckpointedMember,
 }
 
@@ -39,11 +38,10 @@ impl Bench {
         let dir = small_member(0);
         let (inbox, inputs) = inbox::channel();
         let (log, batches) = mpsc::channel();
-        let (apply, to_apply) = mpsc::channel();
         let shared = Arc::new(Shared::of(&node, dir.dir.path()));
         let out = Outlets {
             log,
-            apply,
+            apply: Arc::default(),
             peers: Peers::new(Arc::new(local(&dir, inbox.clone())), tokio::runtime::Handle::current()),
             shared: shared.clone(),
             is_activated: true,
@@ -57,15 +55,7 @@ impl Bench {
         };
         let member = Member::new(node, shared.state.clone(), quorate_member::MemberSettings::default());
         let driver = Driver::new(member, inputs, clock, out);
-        Bench {
-            driver,
-            inbox,
-            time,
-            buffer_permit: Arc::new(Semaphore::new(1_000)),
-            _batches: batches,
-            _to_apply: to_apply,
-            _dir: dir,
-        }
+        Bench { driver, inbox, time, buffer_permit: Arc::new(Semaphore::new(1_000)), _batches: batches, _dir: dir }
     }
 
     fn hear_leader(&self, input: PeerInput) {
@@ -87,7 +77,7 @@ async fn each_input_is_handled_with_a_fresh_timestamp() {
     let mut bench = Bench::new();
     (1..=20).for_each(|round| bench.heartbeat(round));
     let before = bench.time.load(std::sync::atomic::Ordering::Relaxed);
-    bench.driver.take_inputs().expect("goes on");
+    bench.driver.take_inputs(WorkerThread::Own).expect("goes on");
     let contact = bench.driver.member.node().status().leader_contact.expect("it heard its leader");
     assert!(
         contact.0 >= before + 20 * READING_US,
@@ -100,10 +90,10 @@ async fn each_input_is_handled_with_a_fresh_timestamp() {
 async fn queued_heartbeats_are_handled_before_the_election_timeout() {
     let mut bench = Bench::new();
     bench.heartbeat(1);
-    bench.driver.take_inputs().expect("goes on");
+    bench.driver.take_inputs(WorkerThread::Own).expect("goes on");
     // A member campaigns only after its term is durable.
     bench.inbox.post(MemberInput::Written { upto: WriteSeq(1) });
-    bench.driver.take_inputs().expect("goes on");
+    bench.driver.take_inputs(WorkerThread::Own).expect("goes on");
     // Queue more requests than one batch holds, followed by the leader's next heartbeat.
     for _ in 0..2 * BATCH_INPUTS_MAX {
         bench.inbox.post(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender: oneshot::channel().0 });
@@ -112,7 +102,7 @@ async fn queued_heartbeats_are_handled_before_the_election_timeout() {
     bench.heartbeat(2);
     bench.driver.tick().expect("goes on");
     assert_eq!(bench.driver.member.node().role(), RoleName::Follower);
-    bench.driver.take_inputs().expect("goes on");
+    bench.driver.take_inputs(WorkerThread::Own).expect("goes on");
     bench.heartbeat(3);
     bench.driver.tick().expect("goes on");
     assert_eq!(bench.driver.member.node().leader(), Some(LEADER));
@@ -137,11 +127,11 @@ async fn concurrent_reads_share_one_request_and_a_later_read_does_not_get_its_re
         receiver
     };
     let mut early = [read(&bench), read(&bench), read(&bench)];
-    bench.driver.take_inputs().expect("the driver continues");
+    bench.driver.take_inputs(WorkerThread::Own).expect("the driver continues");
     let tokens: Vec<Token> = bench.driver.callers.keys().copied().collect();
     assert_eq!(tokens.len(), 1);
     let mut late = read(&bench);
-    bench.driver.take_inputs().expect("the driver continues");
+    bench.driver.take_inputs(WorkerThread::Own).expect("the driver continues");
     bench.driver.read_at(tokens[0], 0);
     assert!(early.iter_mut().all(|receiver| receiver.try_recv() == Ok(Ok(()))));
     assert!(late.try_recv().is_err(), "the index was requested before this read arrived");

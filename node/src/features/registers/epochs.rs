@@ -24,7 +24,7 @@ use crate::config::settings::{REGISTER_QUORUM, REGISTERS_LOST};
 use crate::engine::handle::{CallError, Handle};
 
 /// How often a member checks whether the epoch needs to change.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of registers that are copied to new members concurrently.
 const CARRIED_AT_ONCE: usize = 16;
 /// How often a waiting membership change checks whether the registers have been copied to the new members.
