@@ -11,7 +11,7 @@ use crate::system::clock;
 const REPORTED_FOR_US: u64 = 600_000_000;
 
 /// The number of state hashes that are kept, one for each recent probe write of the consistency check. A few are
-/// enough, because the check reads each hash immediately after its probe write.
+/// enough, because the check reads only the hash of its latest probe write.
 const HASHES_KEPT: usize = 8;
 
 /// A violation that a consistency check can detect.

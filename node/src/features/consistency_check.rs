@@ -6,6 +6,9 @@
 //! hashes, so a member whose state has diverged is identified within one round. The manual and the log messages call
 //! this module the auditor.
 //!
+//! While nothing else is written, most rounds only read the previous probe write again, so that an idle cluster rarely
+//! flushes. The remaining writes reveal a disk that has failed. A slow disk is tested in every round until it recovers.
+//!
 //! The check of the results is a pure function. Rounds never overlap, so no clock is needed to order the writes and
 //! reads.
 
@@ -20,7 +23,7 @@ use quorate_member::ReadLevel;
 use quorate_raft::RoleName;
 use quorate_raft::types::{Index, MemberId};
 use quorate_state::{CheckMark, Command, Feature};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::check_results::{CheckViolation, ViolationKind};
 use crate::engine::handle::Handle;
@@ -31,6 +34,10 @@ use crate::transport::{Local, ask_check};
 /// A member that does not respond within this time is left out of the round. A missing response is not reported as a
 /// consistency violation.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An idle cluster writes after this many intervals, or after `IDLE_WRITE_AFTER_MAX` if that is sooner.
+const IDLE_WRITE_INTERVALS: u32 = 12;
+const IDLE_WRITE_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// One member's request and response in a round of the check.
 pub(crate) type RoundAnswer = (MemberId, CheckRequest, CheckAnswer);
@@ -105,6 +112,8 @@ pub(crate) async fn answer(handle: Handle, question: CheckRequest) -> CheckAnswe
 /// Runs a round of the check at each interval while this member is the leader.
 pub(crate) async fn run(handle: Handle, local: Arc<Local>, every: Duration) {
     let mut round = handle.identity().generation << 32;
+    let idle_write_after = every.saturating_mul(IDLE_WRITE_INTERVALS).min(IDLE_WRITE_AFTER_MAX);
+    let (mut settled, mut written_at) = (None::<CheckMark>, Instant::now());
     loop {
         sleep(every).await;
         let status = handle.status();
@@ -114,14 +123,33 @@ pub(crate) async fn run(handle: Handle, local: Arc<Local>, every: Duration) {
             && !handle.disk().is_growth_refused()
             && handle.overview().require(Feature::ConsistencyCheck).is_ok()
         {
-            round += 1;
             let members: Vec<MemberId> = status.raft.committed_config.config.members.keys().copied().collect();
-            run_round(&handle, &local, &members, round).await;
+            let must_test_disks = status.knows_slow_disk || written_at.elapsed() >= idle_write_after;
+            // A new term and a change of the membership add entries too.
+            let reused = settled.filter(|mark| mark.index == status.raft.last_index && !must_test_disks);
+            round += u64::from(reused.is_none());
+            settled = run_round(&handle, &local, &members, round, reused).await;
+            if reused.is_none() {
+                written_at = Instant::now();
+            }
         }
     }
 }
 
-async fn run_round(handle: &Handle, local: &Arc<Local>, members: &[MemberId], round: u64) {
+/// Whether every member that has answered knows the hash at the probe write. A member that has since started from a
+/// checkpoint or installed a snapshot does not, so only a new probe write can check its state.
+fn has_all_hashes(readings: &[RoundAnswer]) -> bool {
+    !readings.iter().any(|(.., answer)| matches!(answer, CheckAnswer::Seen { state_hash: None, .. }))
+}
+
+/// Reads the probe write `reused`, or a new one. Returns it if the next round may read it again.
+async fn run_round(
+    handle: &Handle,
+    local: &Arc<Local>,
+    members: &[MemberId],
+    round: u64,
+    reused: Option<CheckMark>,
+) -> Option<CheckMark> {
     let ask = async |member: MemberId, question: CheckRequest| {
         let answer = async {
             if member == handle.identity().member_id {
@@ -134,9 +162,14 @@ async fn run_round(handle: &Handle, local: &Arc<Local>, members: &[MemberId], ro
         };
         timeout(ANSWER_TIMEOUT, answer).await.unwrap_or(CheckAnswer::Unavailable)
     };
-    // Send the probe write through a different member in each round.
-    let writer = members[usize::try_from(round).unwrap_or_default() % members.len()];
-    let CheckAnswer::Written { mark } = ask(writer, CheckRequest::Write { round }).await else { return };
+    let mark = if let Some(mark) = reused {
+        mark
+    } else {
+        // Send each probe write through a different member.
+        let writer = members[usize::try_from(round).unwrap_or_default() % members.len()];
+        let CheckAnswer::Written { mark } = ask(writer, CheckRequest::Write { round }).await else { return None };
+        mark
+    };
     let index = mark.index;
     let readings = members.iter().map(async |member| {
         let is_linearizable = (round + member.0).is_multiple_of(2);
@@ -145,9 +178,13 @@ async fn run_round(handle: &Handle, local: &Arc<Local>, members: &[MemberId], ro
     });
     let readings = join_all(readings).await;
     let check_results = handle.check_results();
-    check_results.note_check(clock::now());
-    judge(mark, &readings).iter().for_each(|violation| check_results.note(violation));
+    if readings.iter().any(|(.., answer)| matches!(answer, CheckAnswer::Seen { .. })) {
+        check_results.note_check(clock::now());
+    }
+    let violations = judge(mark, &readings);
+    violations.iter().for_each(|violation| check_results.note(violation));
     quarantine::update(handle, &readings).await;
+    (violations.is_empty() && has_all_hashes(&readings)).then_some(mark)
 }
 
 #[cfg(test)]

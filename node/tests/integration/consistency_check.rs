@@ -69,6 +69,20 @@ async fn consistency_checks_report_no_false_violations_when_leaders_crash() {
     assert_eq!(revision, 6);
 }
 
+#[tokio::test]
+async fn an_idle_cluster_is_checked_more_often_than_it_writes() {
+    let cluster = Cluster::start(1, &FLAGS);
+    let index = || until("the member answers", || async { Some(cluster.members[0].status().await?.applied_index) });
+    let (first_index, first_checks) = (index().await, checks(&cluster));
+    until("most checks write nothing", || async {
+        let rounds = checks(&cluster) - first_checks;
+        (rounds >= 10 + 2 * (index().await - first_index)).then_some(())
+    })
+    .await;
+    let idle_index = index().await;
+    until("a probe write still tests the disk", || async { (index().await > idle_index).then_some(()) }).await;
+}
+
 /// Returns the files of a member's newest checkpoint: a full state, followed by incremental changes.
 fn runs(checkpoints: &Path) -> Vec<PathBuf> {
     let sorted = |dir: &Path| {
@@ -125,7 +139,11 @@ async fn a_silently_diverged_member_is_identified_and_quarantined() {
     let id =
         until("the member reports its ID", || async { Some(cluster.members[odd].status().await?.member_id) }).await;
     let checkpoints = cluster.data_dir(odd).join("snap");
-    until("an incremental checkpoint exists", || async { (runs(&checkpoints).len() > 1).then_some(()) }).await;
+    until("an incremental checkpoint exists", || async {
+        cluster.members[leader].put_surely("k0", "value").await;
+        (runs(&checkpoints).len() > 1).then_some(())
+    })
+    .await;
     assert!(cluster.members[odd].terminate());
     forget_writes(&checkpoints);
     assert_eq!(violation(&cluster, "divergence").await, None);
@@ -184,7 +202,11 @@ async fn a_member_that_gives_stale_answers_is_named() {
     cluster.members[odd].kill();
     assert_eq!(violation(&cluster, "read-your-writes").await, None);
     cluster.run_under(odd, "existing", "export MUTANT=token-not-awaited", Stdio::inherit());
-    let reported =
-        until("the stale read is reported", || async { violation(&cluster, "read-your-writes").await }).await;
+    let reported = until("the stale read is reported", || async {
+        // Only a new probe write can be missed, and an idle cluster sends few.
+        cluster.members[(odd + 1) % 3].put_surely("key", "value").await;
+        violation(&cluster, "read-your-writes").await
+    })
+    .await;
     assert!(reported.starts_with(&format!("stale read: member {id:x} returned")), "{reported}");
 }
