@@ -19,6 +19,7 @@ Benchmarks:
   (none)           Puts, ranges and keep-alives compared with etcd
   go-client        Puts, reads, watches and Kubernetes workloads through etcd's Go client with mutual TLS, compared with etcd
   slow-machines    Slow disks, CPU quotas, pauses, packet loss and slow links, compared with etcd; needs root
+  counts           Context switches, system calls, packets and flushes per request, compared with etcd; needs root
   idle             The CPU time, memory and disk writes of a cluster without clients, compared with etcd
   --policies       The cost of writes by replication policy; updates docs/costs.md
   --levels         The cost of reads by consistency level; updates docs/costs.md
@@ -117,6 +118,10 @@ fn provide(subject: Option<&str>, words: &mut Vec<String>) -> Result<Vec<(&'stat
         }
         Some("slow-machines" | "kubernetes-load") => {
             vec![other_server(words)?, ("--go-load", given_or(words, "--go-load", go_load)?)]
+        }
+        Some("counts") => {
+            tools::apt(&[("perf", "linux-perf"), ("ss", "iproute2")])?;
+            vec![other_server(words)?]
         }
         Some("go-client") => {
             tools::apt(&[("strace", "strace")])?;

@@ -32,12 +32,18 @@ fn totals(cluster: &BenchCluster) -> Result<[f64; 2]> {
     Ok([cpu_ns, written])
 }
 
-pub async fn run(other: &OtherServerArgs, setup: &BenchSetup) -> Result<()> {
+/// Starts Quorate and the other server, and waits until the work of their start is over.
+pub(super) async fn settled_clusters(other: &OtherServerArgs, setup: &BenchSetup) -> Result<Vec<BenchCluster>> {
     let mut clusters = Vec::new();
     for program in [setup.node().as_path(), other.program()?] {
         clusters.push(BenchCluster::define(setup, program, 3)?.launch_with_default_timing(&[])?.ready(&[]).await?);
     }
     tokio::time::sleep(SETTLING).await;
+    Ok(clusters)
+}
+
+pub async fn run(other: &OtherServerArgs, setup: &BenchSetup) -> Result<()> {
+    let clusters = settled_clusters(other, setup).await?;
     let seconds = setup.duration.as_secs_f64();
     let rounds = PairedRounds::run(setup.rounds, &clusters, async |cluster| {
         let before = totals(cluster)?;

@@ -9,6 +9,7 @@ mod cluster;
 mod contention;
 mod control_plane;
 mod costs;
+mod counts;
 mod du;
 mod fill;
 mod go_client;
@@ -83,6 +84,8 @@ enum Subject {
     Contention,
     /// Large lists, sorted scans, many watchers and memory per key, compared with etcd
     ControlPlane(control_plane::ControlPlaneOptions),
+    /// Context switches, system calls, peer packets and flushes per request at low rates, compared with etcd
+    Counts(OtherServerArgs),
     /// The duration of `quoratectl du` on stores with a million keys
     Du(du::DuBenchOptions),
     /// Puts, reads, watches and Kubernetes workloads through etcd's Go client with mutual TLS, compared with etcd
@@ -163,6 +166,7 @@ async fn dispatch(args: &BenchmarkArgs, programs: &Path, dir: &Path) -> Result<(
         Some(Subject::Clients(options)) => clients::run(options, &setup(7, 2.0)).await,
         Some(Subject::Contention) => contention::run(&setup(5, 3.0)).await,
         Some(Subject::ControlPlane(options)) => control_plane::run(options, &setup(3, 0.0)).await,
+        Some(Subject::Counts(other)) => counts::run(other, &setup(3, 5.0)).await,
         Some(Subject::Du(options)) => du::run(options, &setup(9, 0.0)).await,
         Some(Subject::GoClient(options)) => go_client::run(options, &setup(5, 5.0)).await,
         Some(Subject::Idle(other)) => idle::run(other, &setup(3, 10.0)).await,
