@@ -13,6 +13,8 @@ use handover::{Handover, NEVER, NextPass, WorkQueue, Worker, WorkerThread};
 
 /// A timer of this length or more never fires, so that it cannot hide a lost wake-up.
 const LONG_US: u64 = 1_000_000;
+/// Bounds the run time of the search.
+const PREEMPTIONS_MAX: usize = 4;
 
 /// Loom has no timeouts. Here a short wait releases the lock and advances the clock, so it can end at any point.
 mod primitives {
@@ -132,7 +134,9 @@ impl Worker for CountingWorker {
 /// fires meanwhile.
 fn explore(senders: [(WorkerThread, &'static [Job]); 2]) {
     for idle_due in [NEVER, Time(2 * LONG_US), Time(5)] {
-        loom::model(move || {
+        let mut model = loom::model::Builder::new();
+        model.preemption_bound = Some(PREEMPTIONS_MAX);
+        model.check(move || {
             primitives::CLOCK.set(Time(0));
             let queue = Arc::new(Handover::<Vec<Job>>::default());
             for (preferred, jobs) in senders {

@@ -2,7 +2,7 @@
 //!
 //! A heartbeat round that is sent only for reads is *narrow*: it goes to the fastest majority. If that majority is
 //! late, the leader asks everyone, and keeps doing so for a while. A member that stalls repeatedly therefore delays few
-//! reads. Only latency depends on this choice, because a read is confirmed by the responses, whoever was asked.
+//! reads. Only latency depends on this choice, because a read is confirmed by the responses.
 
 use crate::io::Effect;
 use crate::quorum::reached;

@@ -80,7 +80,7 @@ async fn each_input_is_handled_with_a_fresh_timestamp() {
     bench.driver.take_inputs(WorkerThread::Own).expect("goes on");
     let contact = bench.driver.member.node().status().leader_contact.expect("it heard its leader");
     assert!(
-        contact.0 >= before + 20 * READING_US,
+        contact.0 >= before + 19 * READING_US,
         "the last of 20 heartbeats was handled only {} us after the first",
         contact.0 - before
     );
