@@ -27,6 +27,12 @@ pub struct MixResults {
     pub compacting_p99: Option<f64>,
     pub compaction_p50: Option<f64>,
     pub list_p50: Option<f64>,
+    /// The time until a watch reached the revision that a get needs. Only a progress response advances the idle watch.
+    pub pod_wait_p99: Option<f64>,
+    pub idle_wait_p50: Option<f64>,
+    pub idle_wait_p99: Option<f64>,
+    /// Also counted in `failures`.
+    pub failed_gets: f64,
     /// The time from the last response until the watches had every write.
     pub watch_lag: f64,
 }

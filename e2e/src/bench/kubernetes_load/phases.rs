@@ -132,6 +132,10 @@ impl MixRun<'_> {
         figures.add(WRITE_P99, load.p99);
         figures.add("Write p99 during compactions, ms", load.compacting_p99);
         figures.add("List p50, ms", load.list_p50);
+        figures.add("Progress of an idle watch p50, ms", load.idle_wait_p50);
+        figures.add("Progress of an idle watch p99, ms", load.idle_wait_p99);
+        figures.add("Progress of the pod watch p99, ms", load.pod_wait_p99);
+        figures.add("Failed gets", load.failed_gets);
         figures.add("Compactions", load.compactions);
         figures.add("Compaction p50, ms", load.compaction_p50);
         figures.add("Elections", after.term - before.term);

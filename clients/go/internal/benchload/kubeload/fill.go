@@ -54,7 +54,8 @@ func (g *generator) fill(ctx context.Context, config clientv3.Config) (err error
 		return err
 	}
 	for _, r := range g.resources() {
-		go r.watch(revision + 1)
+		// kube-apiserver has no cache of events.
+		go r.watch(revision+1, r != g.events)
 	}
 	return nil
 }

@@ -1,8 +1,12 @@
 package kubeload
 
 import (
+	"context"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
@@ -31,6 +35,33 @@ func TestAWatchMayMissOnlyCompactedWrites(t *testing.T) {
 		if missed, err := l.settle(t.Context()); missed != c.missed || (err == nil) != c.isValid {
 			t.Errorf("%+v: missed %d, error %v", c, missed, err)
 		}
+	}
+}
+
+func TestAGetWaitsThroughUnansweredProgressRequests(t *testing.T) {
+	for unanswered, expected := range map[int]time.Duration{0: 0, 2: 2 * progressInterval, 99: cacheWaitLimit} {
+		synctest.Test(t, func(t *testing.T) {
+			r, began := resource{stale: make(chan struct{})}, time.Now()
+			go r.requestProgress(t.Context(), func(context.Context) error {
+				if unanswered--; unanswered < 0 {
+					r.ledger.deliver(&clientv3.WatchResponse{Header: &pb.ResponseHeader{Revision: 7}})
+				}
+				return nil
+			})
+			if err := r.awaitRevision(7); time.Since(began) != expected || (err != nil) != (expected == cacheWaitLimit) {
+				t.Errorf("waited %v instead of %v, error %v", time.Since(began), expected, err)
+			}
+			time.Sleep(2 * progressInterval)
+		})
+	}
+}
+
+func TestProgressMayNotOvertakeAnEvent(t *testing.T) {
+	var l ledger
+	l.deliver(&clientv3.WatchResponse{Header: &pb.ResponseHeader{Revision: 7}})
+	l.deliver(&clientv3.WatchResponse{Events: []*clientv3.Event{{Kv: &mvccpb.KeyValue{ModRevision: 7}}}})
+	if _, err := l.settle(t.Context()); err == nil {
+		t.Error("the late event was accepted")
 	}
 }
 

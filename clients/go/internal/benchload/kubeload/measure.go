@@ -15,7 +15,7 @@ import (
 const (
 	// inFlightMax bounds the concurrent requests. Further requests wait, and the wait is part of their latency.
 	inFlightMax = 2_000
-	// requestLimit counts from the time at which a write or list was due.
+	// requestLimit counts from the time at which a write, get or list was due.
 	requestLimit = 10 * time.Second
 	// backgroundLimit bounds a compaction, and the wait for the watches.
 	backgroundLimit = 3 * time.Minute
@@ -25,6 +25,7 @@ const (
 )
 
 // A span is the time from when a request was due until it ended, relative to the start of the measurement.
+// The span of a get starts when it has read its revision, unless that read fails.
 type span struct{ due, end time.Duration }
 
 type request struct {
@@ -59,6 +60,10 @@ type results struct {
 	CompactingP99 *float64 `json:"compactingP99"`
 	CompactionP50 *float64 `json:"compactionP50"`
 	ListP50       *float64 `json:"listP50"`
+	PodWaitP99    *float64 `json:"podWaitP99"`
+	IdleWaitP50   *float64 `json:"idleWaitP50"`
+	IdleWaitP99   *float64 `json:"idleWaitP99"`
+	FailedGets    int      `json:"failedGets"`
 	WatchLag      float64  `json:"watchLag"`
 }
 
@@ -101,17 +106,32 @@ func (g *generator) dispatch(m *measurement, speed float64) {
 	}
 }
 
+// send also returns the start of the request's span.
+func (m *measurement) send(ctx context.Context, one request) (from time.Duration, bytes int, err error) {
+	cache := one.series.cache
+	if cache == nil {
+		bytes, err = one.series.send(ctx, one.n)
+		return one.due, bytes, err
+	}
+	current, err := cache.client.Get(ctx, cache.prefix)
+	if err != nil {
+		return one.due, 0, err
+	}
+	from = time.Since(m.began)
+	return from, 0, cache.awaitRevision(current.Header.Revision)
+}
+
 func (m *measurement) perform(one request) {
 	kind, limit := one.series.kind, requestLimit
 	if kind == compactionRequest {
 		limit = backgroundLimit
 	}
 	ctx, cancel := context.WithDeadline(context.Background(), m.began.Add(one.due+limit))
-	bytes, err := one.series.send(ctx, one.n)
+	from, bytes, err := m.send(ctx, one)
 	cancel()
 	m.Lock()
 	defer m.Unlock()
-	m.spans[kind] = append(m.spans[kind], span{one.due, time.Since(m.began)})
+	m.spans[kind] = append(m.spans[kind], span{from, time.Since(m.began)})
 	m.results.Bytes += bytes
 	if err == nil {
 		return
@@ -121,6 +141,9 @@ func (m *measurement) perform(one request) {
 	}
 	if kind == writeRequest {
 		m.results.FailedWrites++
+	}
+	if one.series.cache != nil {
+		m.results.FailedGets++
 	}
 	if errors.Is(err, errConflict) {
 		m.conflict = err
@@ -158,6 +181,8 @@ func (m *measurement) summarize() results {
 	all.Seconds, all.Writes, all.Compactions = length.Seconds(), len(writes)-all.FailedWrites, len(compactions)
 	all.P50, all.P99, all.CompactingP99 = percentile(writes, 50), percentile(writes, 99), percentile(compacting, 99)
 	all.CompactionP50, all.ListP50 = percentile(compactions, 50), percentile(m.spans[listRequest], 50)
+	all.PodWaitP99 = percentile(m.spans[podGetRequest], 99)
+	all.IdleWaitP50, all.IdleWaitP99 = percentile(m.spans[idleGetRequest], 50), percentile(m.spans[idleGetRequest], 99)
 	return all
 }
 

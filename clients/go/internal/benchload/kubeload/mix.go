@@ -14,6 +14,8 @@ import (
 
 const (
 	eventsPerLease = 1_000
+	// idleGetsPerList keeps these gets more than progressInterval apart, so that each sends its request at once.
+	idleGetsPerList = 50
 	// leaseReuse is added to the TTL of a lease, which receives new events for at most half of that time.
 	leaseReuse = 10 * time.Second
 )
@@ -30,6 +32,8 @@ type requestKind int
 const (
 	writeRequest requestKind = iota
 	listRequest
+	podGetRequest
+	idleGetRequest
 	compactionRequest
 )
 
@@ -39,7 +43,9 @@ type series struct {
 	first, interval float64
 	// send performs request number n, and returns the bytes written.
 	send func(ctx context.Context, n int) (int, error)
-	sent int
+	// cache replaces send in a series of gets.
+	cache *resource
+	sent  int
 }
 
 func (s *series) due() float64 {
@@ -49,7 +55,9 @@ func (s *series) due() float64 {
 type generator struct {
 	mix                         mix
 	pods, nodes, leases, events *resource
-	series                      []*series
+	// idle is never written, so only progress responses advance its watch.
+	idle   *resource
+	series []*series
 	// clock is the position in the schedule. It stands still between measurements.
 	clock float64
 	// compactNext is the revision at the time of the previous compaction.
@@ -65,7 +73,10 @@ func newGenerator(shape mix) *generator {
 	noise := make([]byte, 32<<20)
 	rand.NewChaCha8([32]byte{}).Read(noise)
 	define := func(name string, part resourceMix, tracked int) *resource {
-		return &resource{resourceMix: part, prefix: "/registry/" + name + "/", noise: noise, objects: make([]object, tracked)}
+		return &resource{
+			resourceMix: part, prefix: "/registry/" + name + "/", noise: noise,
+			objects: make([]object, tracked), stale: make(chan struct{}),
+		}
 	}
 	g := &generator{
 		mix:    shape,
@@ -73,6 +84,7 @@ func newGenerator(shape mix) *generator {
 		nodes:  define("minions", shape.Nodes, shape.Nodes.Objects),
 		leases: define("leases", shape.Leases, shape.Leases.Objects),
 		events: define("events", shape.Events, 0),
+		idle:   define("configmaps", resourceMix{}, 0),
 	}
 	// The offsets keep series with equal rates from arriving together.
 	g.series = []*series{
@@ -81,13 +93,15 @@ func newGenerator(shape mix) *generator {
 		{first: 0.2 / shape.Leases.Rate, interval: 1 / shape.Leases.Rate, send: g.leases.update},
 		{first: 0.7 / shape.Events.Rate, interval: 1 / shape.Events.Rate, send: g.writeEvent},
 		{kind: listRequest, interval: shape.ListInterval, send: g.pods.list},
+		{kind: podGetRequest, first: 0.4 / shape.Pods.Rate, interval: float64(shape.WritesPerPod) / shape.Pods.Rate, cache: g.pods},
+		{kind: idleGetRequest, first: 0.6 / shape.Pods.Rate, interval: shape.ListInterval / idleGetsPerList, cache: g.idle},
 		{kind: compactionRequest, first: shape.FirstCompaction, interval: shape.CompactionInterval, send: g.compact},
 	}
 	return g
 }
 
 func (g *generator) resources() []*resource {
-	return []*resource{g.pods, g.nodes, g.leases, g.events}
+	return []*resource{g.pods, g.nodes, g.leases, g.events, g.idle}
 }
 
 // podStep returns the target of pod write n. Pods are replaced in turn, with up to a second between the steps: two

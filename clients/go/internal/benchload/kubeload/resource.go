@@ -36,6 +36,8 @@ type resource struct {
 	// objects is empty for events, which are never updated.
 	objects []object
 	ledger  ledger
+	// stale receives a value from gets that are waiting for the watch.
+	stale chan struct{}
 }
 
 // An object has no pointers, so that the garbage collector does not scan it.
@@ -76,7 +78,8 @@ func compareAndSwap(key, value []byte, lease int64, target *object) *pb.TxnReque
 	if value == nil {
 		txn.Success[0].Request = &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}
 	}
-	if target.revision != 0 || target.uncertain {
+	// After a conflict, kube-apiserver reads the object from its cache. This generator keeps no objects.
+	if target.uncertain {
 		txn.Failure = []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: key}}}}
 	}
 	return txn
