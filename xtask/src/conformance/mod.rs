@@ -11,6 +11,9 @@
 //!   Acknowledged creations, updates and deletions must persist, and one watch must stay complete.
 //! - `kubernetes-e2e`: Those of Kubernetes's conformance tests that start no container, on a
 //!   control plane whose three members are killed in turn.
+//! - `kubernetes-storage`, `kubernetes-cache`: The tests of kube-apiserver's storage layer, without
+//!   and with its watch cache, each against a new member. Both have a `TestCorrectness`, which
+//!   compares responses and watch events with Kubernetes's model of a store.
 //!
 //! The command fails if a case fails on etcd, if it fails on Quorate without an entry in
 //! `differences.rs`, or if an entry no longer applies. An entry includes the expected failure text.
@@ -27,6 +30,8 @@
 //!
 //! The suites come unmodified from the Go module proxy and the crate registry. Our Go module pins
 //! etcd's tests and contains the drivers. Both servers use etcd's default election timing.
+//! Kubernetes's storage tests embed etcd, so `e2e/rig/go/storage` replaces that package with one that
+//! starts a process. They need Go 1.27, which the `go` command downloads from the module proxy.
 //!
 //! The validator replays each member's log, which `export_log` translates. Logs are therefore never
 //! truncated in that suite, and it does not cover snapshot transfer. The request timeout is raised
@@ -61,6 +66,10 @@ enum ConformanceSuite {
     Kubernetes,
     /// The conformance cases of Kubernetes that start no container, while members are killed in turn
     KubernetesE2e,
+    /// The tests of kube-apiserver's storage layer
+    KubernetesStorage,
+    /// The same through kube-apiserver's watch cache
+    KubernetesCache,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]

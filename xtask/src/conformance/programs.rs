@@ -10,6 +10,9 @@ use crate::tools::run::{Run, step};
 use crate::{cmd, tools};
 
 const ETCD_TESTS: &str = "go.etcd.io/etcd/tests/v3";
+const KUBERNETES_STORAGE: &str = "k8s.io/apiserver/pkg/storage";
+/// Kubernetes 1.38 needs a newer Go than the other modules.
+const STORAGE_TOOLCHAIN: &str = "go1.27.3";
 const BUILD_LIMIT_SECONDS: u64 = 45 * 60;
 /// The manifest of a dummy package whose only purpose is to make Cargo download the crate under test.
 const CRATE_MANIFEST: &str = r#"
@@ -37,7 +40,10 @@ pub(super) fn build(suite: ConformanceSuite, target: ConformanceTarget) -> Resul
         }
     }
     match suite {
-        ConformanceSuite::Common | ConformanceSuite::Robustness => {}
+        ConformanceSuite::Common
+        | ConformanceSuite::Robustness
+        | ConformanceSuite::KubernetesStorage
+        | ConformanceSuite::KubernetesCache => {}
         ConformanceSuite::EtcdClient => programs.extend(step("conformance", "building etcd-client", crate_tests)?),
         ConformanceSuite::Kubernetes => programs.push(("kube-apiserver".into(), tools::kube_apiserver()?)),
         ConformanceSuite::KubernetesE2e => {
@@ -51,25 +57,31 @@ pub(super) fn build(suite: ConformanceSuite, target: ConformanceTarget) -> Resul
 
 /// The directory with the certificates of etcd's tests.
 pub(super) fn fixtures() -> Result<PathBuf> {
-    let module = go().args(["list", "-m", "-f", "{{.Dir}}", ETCD_TESTS]).output()?;
+    let module = go("conformance").args(["list", "-m", "-f", "{{.Dir}}", ETCD_TESTS]).output()?;
     Ok(PathBuf::from(module.trim()).join("fixtures"))
 }
 
-fn go() -> Run {
-    let run = Run::new("go", "building the conformance suites").dir(cmd::root().join("e2e/rig/go/conformance"));
+fn go(module: &str) -> Run {
+    let run = Run::new("go", "building the conformance suites").dir(cmd::root().join("e2e/rig/go").join(module));
     run.env("CGO_ENABLED", "0").env("GOWORK", "off").limit(BUILD_LIMIT_SECONDS)
 }
 
-/// Builds a suite's Go test program with the same compiler flags as etcd itself, so that the builds share a cache.
+/// Builds a suite's Go test program. Those that use etcd's tests have etcd's compiler flags, and share its cache.
 fn go_tests(suite: ConformanceSuite) -> Result<PathBuf> {
     tools::require_go()?;
-    let (file, package) = match suite {
-        ConformanceSuite::Common => ("common.test", format!("{ETCD_TESTS}/common")),
-        _ => ("conformance.test", ".".to_owned()),
+    let storage = || go("storage").env("GOTOOLCHAIN", STORAGE_TOOLCHAIN).args(["test", tools::QUICK_GO_FLAGS]);
+    let etcd = || go("conformance").args(["test", "-tags=e2e"]);
+    let (go_test, file, package) = match suite {
+        ConformanceSuite::Common => (etcd(), "common.test", format!("{ETCD_TESTS}/common")),
+        ConformanceSuite::KubernetesStorage => (storage(), "storage.test", format!("{KUBERNETES_STORAGE}/etcd3")),
+        ConformanceSuite::KubernetesCache => {
+            (storage(), "cache.test", format!("{KUBERNETES_STORAGE}/cacher/delegator"))
+        }
+        _ => (etcd(), "conformance.test", ".".to_owned()),
     };
     let path = work_dir().join(file);
-    let flags = ["-mod=readonly", "-vet=off", "-trimpath", "-buildvcs=false", "-ldflags=-s -w", "-tags=e2e"];
-    let build = go().args(["test", "-c"]).args(flags).arg("-o").arg(&path).arg(package);
+    let flags = ["-mod=readonly", "-vet=off", "-trimpath", "-buildvcs=false", "-ldflags=-s -w"];
+    let build = go_test.arg("-c").args(flags).arg("-o").arg(&path).arg(package);
     step("conformance", &format!("building {file}"), || build.run())?;
     Ok(path)
 }

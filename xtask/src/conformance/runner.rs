@@ -83,7 +83,9 @@ impl SuiteRun {
 
     fn list(&self) -> Result<Vec<String>> {
         let pattern = match self.suite {
-            ConformanceSuite::Common => "^Test",
+            ConformanceSuite::Common | ConformanceSuite::KubernetesStorage | ConformanceSuite::KubernetesCache => {
+                "^Test"
+            }
             ConformanceSuite::Robustness => "^TestRobustness",
             ConformanceSuite::EtcdClient => "^TestCrate",
             ConformanceSuite::Kubernetes => "^TestKubernetes",
@@ -102,7 +104,11 @@ impl SuiteRun {
             ConformanceSuite::Common => COMMON_RETRIES,
             ConformanceSuite::EtcdClient => usize::from(saved.is_some()),
             // Never retry these suites, because a retry could hide a rare loss of data.
-            ConformanceSuite::Robustness | ConformanceSuite::Kubernetes | ConformanceSuite::KubernetesE2e => 0,
+            ConformanceSuite::Robustness
+            | ConformanceSuite::Kubernetes
+            | ConformanceSuite::KubernetesE2e
+            | ConformanceSuite::KubernetesStorage
+            | ConformanceSuite::KubernetesCache => 0,
         };
         let mut outcomes = saved.map_or_else(|| self.execute(test, "log"), Ok)?;
         for retry in 1..=retries {
