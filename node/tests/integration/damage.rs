@@ -111,7 +111,15 @@ async fn whole_run(member: &Member) -> PathBuf {
 async fn a_majority_that_has_lost_its_checkpoints_copies_the_last_one() {
     let mut cluster = filled(3, &[SMALL_LOG, "--snapshot-count=20", "--snapshot-catchup-entries=8"], 150_000).await;
     for member in &cluster.members {
-        until("the log is truncated", || async { (!member.data_dir.join(SEGMENT).exists()).then_some(()) }).await;
+        // The first checkpoint may still need this segment, and only writes lead to a second one.
+        until("the log is truncated", || async {
+            if !member.data_dir.join(SEGMENT).exists() {
+                return Some(());
+            }
+            member.put_surely("k1", "again").await;
+            None
+        })
+        .await;
     }
     cluster.members.iter_mut().for_each(|member| member.kill());
     fs::remove_dir_all(cluster.data_dir(0).join("snap")).unwrap();
