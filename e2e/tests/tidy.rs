@@ -134,11 +134,13 @@ fn the_data_directory_is_accessed_only_through_a_volume() {
 }
 
 #[test]
-fn only_the_calls_that_configure_the_c_library_are_unsafe() {
+fn only_the_calls_that_configure_the_c_library_and_the_allocator_are_unsafe() {
     let lint = ["unsafe", "code"].join("_");
     let mut files = rust_files(&root());
     files.retain(|file| std::fs::read_to_string(file).expect("source files are text").contains(&lint));
-    assert_eq!(files, [root().join("common/process/src/c_library.rs")]);
+    files.sort();
+    let expected = ["common/process/src/c_library.rs", "node/src/system/memory/allocator.rs"];
+    assert_eq!(files, expected.map(|file| root().join(file)));
 }
 
 /// The top-level directories as layers, lowest first. A crate may depend on crates in its own directory and in the

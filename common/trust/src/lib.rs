@@ -50,6 +50,11 @@ pub fn provider() -> CryptoProvider {
     #[cfg(feature = "p521")]
     return p521::provider();
     #[cfg(not(feature = "p521"))]
+    ring_provider()
+}
+
+#[allow(deprecated, reason = "ring has no post-quantum algorithms; docs/limitations.md says so")]
+fn ring_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 

@@ -8,7 +8,7 @@ use p521::ecdsa::signature::hazmat::PrehashVerifier;
 use p521::ecdsa::{self, Signature, VerifyingKey};
 use p521::pkcs8::{DecodePrivateKey, EncodePublicKey};
 use ring::digest::{self, SHA256, SHA384, SHA512, SHA512_OUTPUT_LEN};
-use rustls::crypto::ring::{default_provider, sign::any_supported_type};
+use rustls::crypto::ring::sign::any_supported_type;
 use rustls::crypto::{CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{
     AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer,
@@ -26,7 +26,7 @@ static WITH_SHA384: Verification = Verification { hash: &SHA384, id: alg_id::ECD
 static WITH_SHA512: Verification = Verification { hash: &SHA512, id: alg_id::ECDSA_SHA512 };
 
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
-    let of_ring = default_provider().signature_verification_algorithms;
+    let of_ring = crate::ring_provider().signature_verification_algorithms;
     let own: Verifications = Vec::leak(vec![&WITH_SHA512 as _, &WITH_SHA384 as _, &WITH_SHA256 as _]);
     // In TLS 1.2, a scheme fixes the hash but not the curve. TLS 1.3 uses only the first algorithm of each scheme.
     let with_any_curve = |(scheme, known): &(SignatureScheme, Verifications)| {
@@ -44,7 +44,11 @@ static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
 });
 
 pub(crate) fn provider() -> CryptoProvider {
-    CryptoProvider { signature_verification_algorithms: *ALGORITHMS, key_provider: &KeyLoader, ..default_provider() }
+    CryptoProvider {
+        signature_verification_algorithms: *ALGORITHMS,
+        key_provider: &KeyLoader,
+        ..crate::ring_provider()
+    }
 }
 
 #[derive(Debug)]

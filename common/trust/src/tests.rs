@@ -6,7 +6,6 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, SigningKey,
     date_time_ymd,
 };
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{PrivateKeyDer, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
@@ -54,7 +53,7 @@ fn signed_version_1(ca: &TestCa, key: &KeyPair, expiry_year: &str) -> Certificat
 
 fn identity(certificate: &CertificateDer<'static>, key: &KeyPair) -> Arc<SingleCertAndKey> {
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-    let key = default_provider().key_provider.load_private_key(key).unwrap();
+    let key = crate::ring_provider().key_provider.load_private_key(key).unwrap();
     Arc::new(CertifiedKey::new(vec![certificate.clone()], key).into())
 }
 
@@ -88,10 +87,12 @@ fn accepted_by(trusted: &TestCa, certificate: &CertificateDer<'static>, key: &Ke
     let (store, identity) = (TrustStore::new(vec![trusted.der().clone()]).unwrap(), identity(certificate, key));
     let [old, new] = [&rustls::version::TLS12, &rustls::version::TLS13].map(|version| {
         let server = || {
-            ServerConfig::builder_with_provider(default_provider().into()).with_protocol_versions(&[version]).unwrap()
+            ServerConfig::builder_with_provider(crate::ring_provider().into())
+                .with_protocol_versions(&[version])
+                .unwrap()
         };
         let client = |check| {
-            let builder = ClientConfig::builder_with_provider(default_provider().into());
+            let builder = ClientConfig::builder_with_provider(crate::ring_provider().into());
             let verifier = Arc::new(ServerVerifier::new(store.clone(), check));
             builder.with_protocol_versions(&[version]).unwrap().dangerous().with_custom_certificate_verifier(verifier)
         };

@@ -7,7 +7,7 @@ mod text;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use serde_yaml_ng::Deserializer;
+use yaml_serde::Deserializer;
 
 pub use text::decode;
 
@@ -98,7 +98,7 @@ fn parse(text: &str) -> Result<Vec<Document>, Error> {
 fn refuse_repeated_keys(text: &str) -> Result<(), Error> {
     let mut documents = Deserializer::from_str(text);
     documents
-        .try_for_each(|document| serde_yaml_ng::Value::deserialize(document).map(drop))
+        .try_for_each(|document| yaml_serde::Value::deserialize(document).map(drop))
         .map_err(|error| explain(text, &error))
 }
 
@@ -136,7 +136,7 @@ fn expand_merge_keys(value: &mut Value) -> bool {
     true
 }
 
-fn explain(text: &str, error: &serde_yaml_ng::Error) -> Error {
+fn explain(text: &str, error: &yaml_serde::Error) -> Error {
     let line = error.location().map_or(1, |location| location.line());
     Error(likely_cause(text, line).map_or_else(|| error.to_string(), |cause| format!("{cause} ({error})")))
 }

@@ -273,7 +273,7 @@ impl InstallSuite {
 /// Returns the ConsistentCluster CRD in `dir` with `spec.maxClusterVersion` removed, so that it lacks a field of the
 /// current CRD.
 fn crd_without_hold(dir: &Path) -> Result<String> {
-    let mut crd: Value = serde_yaml_ng::from_str(&read(&dir.join("quorate.dev_consistentclusters.yaml"))?)?;
+    let mut crd: Value = yaml_serde::from_str(&read(&dir.join("quorate.dev_consistentclusters.yaml"))?)?;
     let fields = crd.pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties");
     fields.and_then(Value::as_object_mut).context("the CRD has no spec fields")?.remove("maxClusterVersion");
     Ok(crd.to_string())

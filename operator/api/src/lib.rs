@@ -83,7 +83,7 @@ pub fn definitions() -> Vec<GeneratedCrd> {
 
 fn definition<K: CustomResourceExt>() -> GeneratedCrd {
     let crd = K::crd();
-    let body = serde_yaml_ng::to_string(&serde_json::json!(crd)).expect("plain data has a YAML form");
+    let body = yaml_serde::to_string(&serde_json::json!(crd)).expect("plain data has a YAML form");
     let yaml = format!("# Generated from operator/api. Do not edit; run `cargo xtask generate`.\n{body}");
     GeneratedCrd { kind: crd.spec.names.kind, plural: crd.spec.names.plural, yaml }
 }

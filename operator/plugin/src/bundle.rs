@@ -101,7 +101,7 @@ impl Bundle {
 fn yaml(object: &impl Serialize) -> Result<String> {
     let mut value = serde_json::to_value(object)?;
     strip(&mut value);
-    Ok(serde_yaml_ng::to_string(&value)?)
+    Ok(yaml_serde::to_string(&value)?)
 }
 
 fn strip(value: &mut Value) {

@@ -175,7 +175,7 @@ fn named(cluster: &ConsistentCluster) -> Value {
 fn print_as(value: &impl Serialize, output: Output) -> Result<()> {
     match output {
         Output::Json => print(&(serde_json::to_string_pretty(value)? + "\n"))?,
-        Output::Yaml | Output::Text => print(&serde_yaml_ng::to_string(value)?)?,
+        Output::Yaml | Output::Text => print(&yaml_serde::to_string(value)?)?,
     }
     Ok(())
 }

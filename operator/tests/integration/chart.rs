@@ -94,7 +94,7 @@ fn namespace_and_release_names_are_quoted() {
 
 #[test]
 fn every_chart_value_has_a_schema() {
-    let values: serde_json::Value = serde_yaml_ng::from_str(&read("values.yaml")).unwrap();
+    let values: serde_json::Value = yaml_serde::from_str(&read("values.yaml")).unwrap();
     let schema: serde_json::Value = serde_json::from_str(&read("values.schema.json")).unwrap();
     for key in values.as_object().unwrap().keys() {
         assert!(schema["properties"].get(key).is_some(), "{key} is in values.yaml, but not in its schema");

@@ -209,7 +209,7 @@ fn documented_egress_policy_allows_peer_traffic() {
     let page = std::fs::read_to_string(page).expect("the page exists");
     let text = page.split("```yaml\n").find(|block| block.contains("[Egress]")).expect("the page contains the policy");
     let documented: NetworkPolicy =
-        serde_yaml_ng::from_str(text.split("```").next().unwrap_or_default()).expect("a NetworkPolicy");
+        yaml_serde::from_str(text.split("```").next().unwrap_or_default()).expect("a NetworkPolicy");
     let documented = documented.spec.expect("the policy has a spec");
     let facts =
         RecordFacts { name: "orders-b", start: None, template_hash: "", is_voter: true, others: &[], succeeds: None };
@@ -235,8 +235,8 @@ fn the_egress_rules_of_the_manual_match_the_selectors_of_the_services() {
     let manual = std::fs::read_to_string(manual).unwrap();
     let blocks = manual.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
     let policies = blocks.filter(|block| block.contains("kind: NetworkPolicy"));
-    let rules = policies
-        .flat_map(|block| serde_yaml_ng::from_str::<NetworkPolicy>(block).unwrap().spec.unwrap().egress.unwrap());
+    let rules =
+        policies.flat_map(|block| yaml_serde::from_str::<NetworkPolicy>(block).unwrap().spec.unwrap().egress.unwrap());
     let targets: Vec<_> = rules.filter_map(|rule| rule.to).flatten().filter_map(|peer| peer.pod_selector).collect();
     assert_eq!(targets.len(), 3);
 

@@ -47,7 +47,7 @@ async fn start_cluster(site: &Cluster) -> Result<Vec<Value>> {
     let manual = std::fs::read_to_string(site.args.manifest.with_file_name("../docs/operate/network.md"))?;
     let blocks = manual.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
     let blocks = blocks.filter(|block| block.contains("kind: NetworkPolicy"));
-    let policies = blocks.map(serde_yaml_ng::from_str).collect::<Result<Vec<Value>, _>>()?;
+    let policies = blocks.map(yaml_serde::from_str).collect::<Result<Vec<Value>, _>>()?;
     let policy = |name: &str, spec: Value| json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec});
     let unrestricted = json!({"matchLabels": {"app": "unrestricted"}});
     let own = [

@@ -17,7 +17,7 @@ pub fn names(root: &Path) -> Result<PublicNames> {
         names.extend(files(&root.join(dir), "proto")?.iter().flat_map(|text| proto::declarations(text)));
     }
     for text in files(&root.join("crds"), "yaml")? {
-        let crd: Value = serde_yaml_ng::from_str(&text)?;
+        let crd: Value = yaml_serde::from_str(&text)?;
         let kind = crd["spec"]["names"]["kind"].as_str().context("a CRD has no kind")?;
         let aliases = items(&crd["spec"]["names"]["shortNames"]).chain([&crd["metadata"]["name"]]);
         names.extend(aliases.map(|alias| format!("crd {kind} named {alias}")));

@@ -62,7 +62,7 @@ fn sample(headers: &HeaderMap, per_million: u32) -> Option<TraceParent> {
             return parent.is_sampled().then_some(parent);
         }
     }
-    (per_million > 0 && rand::random_range(0..MILLION) < per_million).then(SpanContext::empty_context)
+    (per_million > 0 && fastrand::u32(0..MILLION) < per_million).then(SpanContext::empty_context)
 }
 
 /// Whether a span with this code counts as failed, as in etcd and OpenTelemetry's conventions for gRPC servers.

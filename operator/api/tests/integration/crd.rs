@@ -65,7 +65,7 @@ fn schemas<'a>(path: &str, schema: &'a Value, found: &mut Vec<(String, &'a Value
 fn every_kind_has_the_category_conditions_a_health_check_and_a_description_of_each_field() {
     let checks = std::fs::read_to_string(repository().join("examples/argocd-health.yaml")).unwrap();
     for GeneratedCrd { kind, yaml, .. } in quorate_api::definitions() {
-        let crd: Value = serde_yaml_ng::from_str(&yaml).unwrap();
+        let crd: Value = yaml_serde::from_str(&yaml).unwrap();
         assert_eq!(crd["spec"]["names"]["categories"], serde_json::json!(["quorate"]), "{kind}");
         assert!(checks.contains(&format!("health.quorate.dev_{kind}:")), "{kind}");
         let mut found = Vec::new();
@@ -219,7 +219,7 @@ fn kustomize_configuration_lists_every_name_reference() {
     let paths = found.into_iter().map(|(path, _)| path.replace("[]", "").replace('.', "/"));
     let names: BTreeSet<String> = paths.filter(|path| ENDS.iter().any(|end| path.ends_with(end))).collect();
     let text = std::fs::read_to_string(repository().join("examples/kustomize/kustomizeconfig.yaml")).unwrap();
-    let configured: Value = serde_yaml_ng::from_str(&text).unwrap();
+    let configured: Value = yaml_serde::from_str(&text).unwrap();
     let fields =
         configured["nameReference"].as_array().unwrap().iter().flat_map(|kind| kind["fieldSpecs"].as_array().unwrap());
     let fields = fields.filter(|field| field["kind"] == "ConsistentCluster");

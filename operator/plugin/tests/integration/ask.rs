@@ -23,7 +23,7 @@ struct World {
 impl World {
     fn of(situation: &str) -> World {
         let path = format!("{}/tests/situations/{situation}.yaml", env!("CARGO_MANIFEST_DIR"));
-        let cluster = serde_yaml_ng::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
+        let cluster = yaml_serde::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
         let mut world = World { cluster, records: Vec::new(), pods: Vec::new() };
         for name in [B, C, D] {
             world.record(name, 1);

@@ -38,7 +38,7 @@ fn every_alert_has_a_runbook_section_and_vice_versa() {
     let page = read("docs/alerts.md");
     let sections: Vec<(&str, &str)> =
         page.split("\n## ").skip(1).map(|section| section.split_once('\n').unwrap()).collect();
-    let rules: Value = serde_yaml_ng::from_str(&read("charts/quorate/rules/quorate.yaml")).unwrap();
+    let rules: Value = yaml_serde::from_str(&read("charts/quorate/rules/quorate.yaml")).unwrap();
     let groups = rules["groups"].as_array().unwrap();
     let rules: Vec<&Value> = groups.iter().flat_map(|group| group["rules"].as_array().unwrap()).collect();
     let mut alerts = Vec::new();

@@ -72,7 +72,7 @@ fn the_crd_reference_is_up_to_date() {
     let mut body =
         String::from("`kubectl explain` shows the same descriptions. See also the [examples](../../examples).\n");
     for file in files {
-        let crd: Value = serde_yaml_ng::from_str(&read(&file)).expect("a CRD");
+        let crd: Value = yaml_serde::from_str(&read(&file)).expect("a CRD");
         let kind = crd["spec"]["names"]["kind"].as_str().expect("a kind");
         for part in ["spec", "status"] {
             body.push_str(&format!(

@@ -21,7 +21,7 @@ type Changes = Arc<Mutex<Vec<Value>>>;
 
 fn cluster() -> Value {
     let path = format!("{}/tests/situations/healthy.yaml", env!("CARGO_MANIFEST_DIR"));
-    let mut object: Value = serde_yaml_ng::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
+    let mut object: Value = yaml_serde::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
     object["metadata"]["resourceVersion"] = json!("17");
     object
 }

@@ -26,7 +26,7 @@ fn situations() -> Vec<(String, ConsistentCluster)> {
     paths.sort();
     let read = |path: PathBuf| {
         let text = std::fs::read_to_string(&path).unwrap();
-        let cluster = serde_yaml_ng::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        let cluster = yaml_serde::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         (path.file_stem().unwrap().to_string_lossy().into_owned(), cluster)
     };
     paths.into_iter().map(read).collect()
@@ -35,7 +35,7 @@ fn situations() -> Vec<(String, ConsistentCluster)> {
 /// Reads a fixture's optional file from a subdirectory, or returns the default value if the file does not exist.
 fn optional<T: serde::de::DeserializeOwned + Default>(folder: &str, name: &str) -> T {
     let text = std::fs::read_to_string(directory().join(folder).join(format!("{name}.yaml")));
-    text.map_or_else(|_| T::default(), |text| serde_yaml_ng::from_str(&text).unwrap_or_else(|e| panic!("{name}: {e}")))
+    text.map_or_else(|_| T::default(), |text| yaml_serde::from_str(&text).unwrap_or_else(|e| panic!("{name}: {e}")))
 }
 
 fn details(name: &str) -> DetailsByMember {

@@ -101,7 +101,7 @@ fn is_excepted(server: &Uri, list: &str) -> bool {
     };
     let list: Vec<String> = list.split(',').filter_map(entry).collect();
     // The matcher evaluates exclusions only if it has a proxy, so give it a placeholder.
-    Matcher::builder().all("http://proxy.invalid").no(list.join(",")).build().intercept(server).is_none()
+    Matcher::builder().all("http://proxy.invalid").no(list.join(",")).build_lossy().intercept(server).is_none()
 }
 
 #[cfg(test)]
@@ -145,7 +145,7 @@ mod tests {
     fn kubeconfig_proxy_overrides_the_environment() {
         let text = "{current-context: a, contexts: [{name: a, context: {cluster: c}}, {name: b, context: {cluster: d}}], \
                     clusters: [{name: c, cluster: {server: 'https://x', proxy-url: 'http://own:1'}}, {name: d, cluster: {server: 'https://x'}}]}";
-        let known: Kubeconfig = serde_yaml_ng::from_str(text).unwrap();
+        let known: Kubeconfig = yaml_serde::from_str(text).unwrap();
         let named = proxy_in(&known, None);
         assert_eq!((named.as_deref(), proxy_in(&known, Some("b"))), (Some("http://own:1"), None));
         let variable = |name: &str| Some(if name == "NO_PROXY" { "*" } else { "http://other:1" }.to_owned());

@@ -54,7 +54,7 @@ impl BackupSite {
     pub fn example<const N: usize>(&self, name: &str) -> Result<[Value; N]> {
         let yaml = std::fs::read_to_string(self.cluster.args.manifest.with_file_name(name))?;
         let mut objects =
-            serde_yaml_ng::Deserializer::from_str(&yaml).map(Value::deserialize).collect::<Result<Vec<_>, _>>()?;
+            yaml_serde::Deserializer::from_str(&yaml).map(Value::deserialize).collect::<Result<Vec<_>, _>>()?;
         for object in &mut objects {
             for pointer in ["/spec/repository", "/spec/backup/repository", "/spec/bootstrap/restore/repository"] {
                 if let Some(repository) = object.pointer_mut(pointer).filter(|found| found["url"].is_string()) {
