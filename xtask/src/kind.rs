@@ -574,6 +574,7 @@ fn image_context(programs: &Programs) -> Result<PathBuf> {
     for name in crate::release::CTL_LINKS {
         fs::hard_link(context.join(crate::release::CTL), context.join(name))?;
     }
+    copy(&root().join("LICENSE"), &context.join("LICENSE"))?;
     let certificates = Path::new("/etc/ssl/certs/ca-certificates.crt");
     copy(certificates, &context.join("ca-certificates.crt")).context("is the package ca-certificates installed?")?;
     Ok(context)

@@ -9,7 +9,7 @@ use super::manifests::helm;
 use super::platform::ReleasePlatform;
 use super::{
     CHECKSUMS, CTL, CTL_LINKS, INSTALL_YAML, MANUAL, PLUGIN, Packaging, ReleaseArgs, VERSION, chart_name, image,
-    programs,
+    notices, programs,
 };
 use crate::baseline::{BASELINES, Baseline};
 use crate::cmd::{self, Programs};
@@ -26,7 +26,21 @@ const REPOSITORY: &str = "quorate-release";
 pub fn files(programs: &Programs) -> Result<()> {
     cmd::run(Command::new(tools::actionlint()?).current_dir(cmd::root()))?;
     chart()?;
-    package(programs, tempfile::tempdir()?.path())
+    let dir = tempfile::tempdir()?;
+    package(programs, dir.path())?;
+    check_notices(dir.path())
+}
+
+/// Checks the notices that were extracted with the plugin, and the SBOM, for components of each origin.
+fn check_notices(dir: &Path) -> Result<()> {
+    let notices = std::fs::read_to_string(dir.join(notices::NOTICES))?;
+    let sbom = std::fs::read_to_string(dir.join(ReleasePlatform::host()?.file_name("quorate", "cdx.json")))?;
+    for name in ["glibc", "ca-certificates", "imbl", "kube", "tikv-jemalloc-sys"] {
+        ensure!(sbom.contains(&format!("/{name}@")), "the SBOM does not list {name}");
+        ensure!(notices.matches(&format!("\n{name} ")).count() > 1, "the notices have no license text for {name}");
+    }
+    ensure!(notices.contains("Version 2.1, February 1999"), "the notices lack the text of the LGPL");
+    Ok(())
 }
 
 /// Runs the manual's `cargo install` command on the current commit, and returns the installed programs with the test
@@ -95,6 +109,7 @@ fn package(programs: &Programs, dir: &Path) -> Result<()> {
         signing_key: None,
         programs_from: None,
         programs_to: None,
+        notices_to: None,
     };
     let staged = tempfile::tempdir()?;
     super::stage(programs, staged.path(), packaging)?;

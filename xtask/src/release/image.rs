@@ -7,12 +7,13 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::platform::ReleasePlatform;
-use super::{archive, header};
+use super::{archive, header, notices};
 use crate::kind::{copy, copy_libraries};
 use crate::tools::write;
 
 const BIN: &str = "usr/local/bin";
-const CA_BUNDLE: &str = "etc/ssl/certs/ca-certificates.crt";
+const LICENSES: &str = "licenses";
+pub const CA_BUNDLE: &str = "etc/ssl/certs/ca-certificates.crt";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
 /// What distinguishes the images of the Dockerfile.
@@ -23,6 +24,8 @@ pub struct ImageVariant<'a> {
     pub node_aliases: &'a [&'a str],
     pub user: &'a str,
     pub entrypoint: &'a str,
+    /// Whether the license notices are beside the programs. Images that only tests use have none.
+    pub has_notices: bool,
 }
 
 impl<'a> ImageVariant<'a> {
@@ -32,10 +35,21 @@ impl<'a> ImageVariant<'a> {
         node_aliases: &["etcd"],
         user: "0",
         entrypoint: "etcd",
+        has_notices: false,
     };
 
     pub fn standard(programs: &'a [&'a str]) -> ImageVariant<'a> {
-        ImageVariant { programs, node_aliases: &[], user: "65532:65532", entrypoint: "quorate-operator" }
+        ImageVariant {
+            programs,
+            node_aliases: &[],
+            user: "65532:65532",
+            entrypoint: "quorate-operator",
+            has_notices: false,
+        }
+    }
+
+    pub fn with_notices(self) -> ImageVariant<'a> {
+        ImageVariant { has_notices: true, ..self }
     }
 }
 
@@ -121,6 +135,9 @@ pub fn build(
     }
     for alias in variant.node_aliases {
         std::os::unix::fs::symlink("quorate-node", rootfs.join(BIN).join(alias))?;
+    }
+    if variant.has_notices {
+        notices::copy_files(bin, &rootfs.join(LICENSES))?;
     }
     copy(&Path::new("/").join(CA_BUNDLE), &rootfs.join(CA_BUNDLE)).context("install the package ca-certificates")?;
     fs::create_dir_all(layout.join("blobs/sha256"))?;
@@ -227,6 +244,7 @@ mod tests {
                 .iter()
                 .all(|name| dockerfile.contains(&format!("ln -s quoratectl /out/bin/{name}")))
         );
+        assert_eq!(dockerfile.matches(&format!("COPY --from=programs /out/licenses/ /{LICENSES}/\n")).count(), 2);
         let ImageVariant { user, entrypoint, .. } = ImageVariant::standard(&[]);
         let expected = format!(
             "/{CA_BUNDLE}\nCOPY --from=programs /out/bin/ /{BIN}/\n\

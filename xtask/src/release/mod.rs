@@ -10,8 +10,8 @@
 //!   which `docker load` also reads.
 //! - `quorate-kubeadm-image-VERSION-linux-ARCH.tar`: The image for kubeadm,
 //!   `REPOSITORY/etcd:VERSION` unless `--kubeadm-image-repository` names another repository.
-//! - `quorate-VERSION-PLATFORM.cdx.json`: A CycloneDX SBOM of the linked crates. It omits the Rust
-//!   standard library and the C library.
+//! - `quorate-VERSION-PLATFORM.cdx.json`: A CycloneDX SBOM of the linked crates, the Rust standard
+//!   library and, for Linux, the C library, the C compiler's runtime and the CA certificates.
 //! - `quorate-VERSION.tgz`: The Helm chart, with `REPOSITORY` as its default.
 //! - `install.yaml`: The namespace and the chart rendered with its defaults.
 //! - `krew.yaml`: The krew manifest, which points at the plugin archive of each platform under
@@ -27,6 +27,8 @@
 //! - `SHA256SUMS.sig`: The SSH signature of the checksums, if `--signing-key` or
 //!   `QUORATE_SIGNING_KEY` names a private key.
 //!
+//! The archives of programs and the images contain the [license notices](notices::FILES).
+//!
 //! Packaging is reproducible: the same commit, programs, CA bundle, tools and arguments give the
 //! same bytes. The programs themselves depend on the toolchain and on the path of Cargo's home
 //! directory.
@@ -37,11 +39,13 @@ mod checksums;
 mod header;
 mod image;
 mod manifests;
+mod notices;
 pub mod packages;
 mod platform;
 pub mod portability;
 mod programs;
 mod sbom;
+mod system;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -52,6 +56,7 @@ use clap::Args;
 use self::checksums::{CHECKSUMS, SIGNATURE};
 use self::image::ImageVariant;
 use self::platform::ReleasePlatform;
+use self::system::{LIBRARIES_FILE, SystemPackage};
 use crate::cmd::{self, Programs};
 use crate::kind::copy;
 use crate::tools::run::step;
@@ -100,6 +105,9 @@ pub struct ReleaseArgs {
     /// Only build the host's programs and write them to DIR/PLATFORM, for a later run with --programs-from
     #[arg(long, value_name = "DIR", conflicts_with_all = ["out", "image_repository", "kubeadm_image_repository", "download_url", "programs_from"])]
     programs_to: Option<PathBuf>,
+    /// Only write the license notices for programs that are built on this machine to DIR
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["out", "programs_from", "programs_to"])]
+    notices_to: Option<PathBuf>,
 }
 
 impl ReleaseArgs {
@@ -137,6 +145,12 @@ pub fn release(args: &ReleaseArgs) -> Result<()> {
         return Ok(());
     }
     let host = ReleasePlatform::host()?;
+    // Report a machine whose packages cannot be described before the long build.
+    let mut system = system::libraries()?;
+    if let Some(dir) = &args.notices_to {
+        system.push(system::ca_certificates()?);
+        return notices::generate(host, &system, dir).map(drop);
+    }
     if let Some(dir) = &args.programs_to {
         return stage(&cmd::release_programs(&host.programs())?, dir, Packaging::Release);
     }
@@ -167,6 +181,7 @@ fn stage(built: &Programs, staged: &Path, packaging: Packaging) -> Result<()> {
     let dir = staged.join(host.to_string());
     programs::check_headers(host, &built.dir, packaging)?;
     step("release", "stripping programs", || programs::strip(built, &host.programs(), &dir, packaging))?;
+    write(&dir.join(LIBRARIES_FILE), serde_json::to_string(&system::libraries()?)?)?;
     programs::check_runnable(host, &dir, packaging)
 }
 
@@ -203,8 +218,10 @@ fn package(staged: &Path, args: &ReleaseArgs, packaging: Packaging) -> Result<()
     })?;
     for &platform in &platforms {
         step("release", &platform.to_string(), || {
-            package_platform(platform, &staged.join(platform.to_string()), &args.repositories(), dist, packaging)?;
-            write(&dist.join(platform.file_name("quorate", "cdx.json")), sbom::generate(platform)?)
+            let bin = staged.join(platform.to_string());
+            let sbom = notices::generate(platform, &take_system_packages(platform, &bin)?, &bin)?;
+            write(&dist.join(platform.file_name("quorate", "cdx.json")), sbom)?;
+            package_platform(platform, &bin, &args.repositories(), dist, packaging)
         })?;
     }
     let url = args.download_url.clone().unwrap_or(format!("file://{}", std::path::absolute(&args.out)?.display()));
@@ -217,6 +234,19 @@ fn package(staged: &Path, args: &ReleaseArgs, packaging: Packaging) -> Result<()
     file_names(dist)?.iter().try_for_each(|name| copy(&dist.join(name), &args.out.join(name)))
 }
 
+/// Returns the system packages of a platform's release, and removes their record from the staged programs.
+fn take_system_packages(platform: ReleasePlatform, bin: &Path) -> Result<Vec<SystemPackage>> {
+    if !platform.is_linux() {
+        return Ok(Vec::new());
+    }
+    let path = bin.join(LIBRARIES_FILE);
+    let mut packages: Vec<SystemPackage> = serde_json::from_slice(&fs::read(&path)?)
+        .with_context(|| format!("{platform}/{LIBRARIES_FILE} is invalid; write it again with --programs-to"))?;
+    fs::remove_file(path)?;
+    packages.push(system::ca_certificates()?);
+    Ok(packages)
+}
+
 /// Writes the image for kubeadm from programs that were built for this machine, as `REPOSITORY/etcd:TAG`.
 pub fn kubeadm_image(built: &Programs, repository: &str, tag: &str, out: &Path) -> Result<()> {
     let (bin, variant) = (tempfile::tempdir()?, ImageVariant::KUBEADM);
@@ -224,7 +254,7 @@ pub fn kubeadm_image(built: &Programs, repository: &str, tag: &str, out: &Path) 
     image::build(ReleasePlatform::host()?, bin.path(), &variant, &format!("{repository}/etcd"), tag, out)
 }
 
-/// Writes the two program archives and, for Linux, the images.
+/// Writes the two program archives and, for Linux, the images. `bin` holds the programs and their notices.
 fn package_platform(
     platform: ReleasePlatform,
     bin: &Path,
@@ -235,19 +265,20 @@ fn package_platform(
     let level = if packaging == Packaging::Release { archive::DEFAULT_LEVEL } else { archive::FASTEST_LEVEL };
     let plugin = tempfile::tempdir()?;
     copy(&bin.join(PLUGIN), &plugin.path().join(PLUGIN))?;
+    notices::copy_files(bin, plugin.path())?;
     if platform.is_linux() {
         CTL_LINKS.iter().try_for_each(|name| std::os::unix::fs::symlink(CTL, bin.join(name)))?;
     }
     for (dir, name) in [(bin, platform.file_name("quorate", "tar.gz")), (plugin.path(), platform.plugin_archive())] {
-        copy(&cmd::root().join("LICENSE"), &dir.join("LICENSE"))?;
         archive::create_at_level(dir, &dist.join(name), level)?;
     }
     if platform.is_linux() {
         let programs = [&IMAGE_PROGRAMS[..], &CTL_LINKS].concat();
-        let standard = ImageVariant::standard(&programs);
+        let [standard, kubeadm] =
+            [ImageVariant::standard(&programs), ImageVariant::KUBEADM].map(ImageVariant::with_notices);
         image::build(platform, bin, &standard, repository, VERSION, &dist.join(platform.image_archive()))?;
         let archive = dist.join(platform.kubeadm_image_archive());
-        image::build(platform, bin, &ImageVariant::KUBEADM, kubeadm_repository, VERSION, &archive)?;
+        image::build(platform, bin, &kubeadm, kubeadm_repository, VERSION, &archive)?;
     }
     Ok(())
 }
@@ -298,6 +329,7 @@ mod tests {
         fs::create_dir(&dist).unwrap();
         for platform in platforms {
             let bin = staged.join(platform.to_string());
+            notices::FILES.iter().for_each(|name| write(&bin.join(name), "").unwrap());
             package_platform(platform, &bin, &["quorate", "team/etcd"].map(String::from), &dist, Packaging::Release)
                 .unwrap();
         }
@@ -307,7 +339,10 @@ mod tests {
         for platform in platforms {
             let listing = tar(&["-tvzf", &platform.file_name("quorate", "tar.gz")]);
             let executables = listing.lines().filter(|line| line.starts_with("-rwxr-xr-x")).count();
-            assert!(executables == platform.programs().len() && listing.contains("LICENSE"), "{listing}");
+            assert_eq!(executables, platform.programs().len(), "{listing}");
+            for files in [&listing, &tar(&["-tzf", &platform.plugin_archive()])] {
+                assert!(notices::FILES.iter().all(|name| files.contains(name)), "{files}");
+            }
             assert_eq!(listing.contains("quorate-backup -> quoratectl"), platform.is_linux(), "{listing}");
             let selector = format!("os: {}\n          arch: {}\n", platform.os, platform.arch);
             let entry = krew.split("- selector:").find(|entry| entry.contains(&selector)).unwrap();
@@ -321,6 +356,13 @@ mod tests {
         assert_eq!(json(json("manifest.json")[0]["Config"].as_str().unwrap())["architecture"], linux.arch);
         assert_eq!(json("index.json")["manifests"][0]["platform"]["architecture"], linux.arch);
         assert!(tar(&["-xOf", &linux.kubeadm_image_archive(), "manifest.json"]).contains("team/etcd:"));
+        for image in [linux.image_archive(), linux.kubeadm_image_archive()] {
+            let manifest: serde_json::Value = serde_json::from_str(&tar(&["-xOf", &image, "manifest.json"])).unwrap();
+            let layer = manifest[0]["Layers"][0].as_str().unwrap();
+            tar(&["-xf", &image, layer]);
+            let files = tar(&["-tf", layer]);
+            assert!(notices::FILES.iter().all(|name| files.contains(&format!("licenses/{name}"))), "{files}");
+        }
         assert!(!dist.join(DARWIN_ARM64.image_archive()).exists());
     }
 

@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 
 use super::platform::{LINUX_ARM64, PLATFORMS, ReleasePlatform};
+use super::system::LIBRARIES_FILE;
 use super::{Packaging, VERSION, file_names, header};
 use crate::cmd::Programs;
 use crate::kind::copy;
@@ -47,6 +48,11 @@ pub fn import(platform: ReleasePlatform, from: &Path, into: &Path) -> Result<()>
     for name in platform.programs() {
         copy(&from.join(name), &into.join(name))?;
         fs::set_permissions(into.join(name), Permissions::from_mode(0o755))?;
+    }
+    if platform.is_linux() {
+        copy(&from.join(LIBRARIES_FILE), &into.join(LIBRARIES_FILE)).with_context(|| {
+            format!("the C library of {platform} is unknown; build its programs with --programs-to")
+        })?;
     }
     Ok(())
 }
@@ -101,6 +107,7 @@ pub mod tests {
 
     /// Writes example programs for a platform without the executable bit, as in a downloaded workflow artifact.
     pub fn write_examples(platform: ReleasePlatform, dir: &Path) {
+        write(&dir.join(LIBRARIES_FILE), "[]").unwrap();
         for name in platform.programs() {
             write(&dir.join(name), header::tests::example(platform, false)).unwrap();
         }
@@ -112,6 +119,8 @@ pub mod tests {
         let (from, into) = (dir.path().join("from"), dir.path().join("into"));
         let error = || format!("{:#}", import(LINUX_ARM64, &from, &into).unwrap_err());
         write_examples(LINUX_ARM64, &from);
+        fs::remove_file(from.join(LIBRARIES_FILE)).unwrap();
+        assert!(error().contains("--programs-to"), "{}", error());
         fs::remove_file(from.join("quoratectl")).unwrap();
         assert!(error().contains("from/quoratectl"), "{}", error());
         for (platform, needs_loader, expected) in [
