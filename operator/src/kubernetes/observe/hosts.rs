@@ -49,7 +49,9 @@ impl HostReader<'_> {
         let selected = || annotation(&claim?.metadata, ANNOTATION_SELECTED_NODE).filter(|_| is_started);
         let name = spec.and_then(|spec| spec.node_name.as_deref()).or_else(selected)?;
         let age_max = if self.live.is_some() { FRESH } else { KEPT };
-        let node = self.nodes.node(self.client, name, Instant::now(), age_max).await.unwrap_or_default();
+        let Some(node) = self.nodes.node(self.client, name, Instant::now(), age_max).await else {
+            return Some(Err(format!("node {name}")));
+        };
         let volume = match claim.and_then(|claim| claim.spec.as_ref()?.volume_name.as_ref()) {
             // An operator that may not read nodes may not read PersistentVolumes either.
             Some(_) if node.labels.is_none() => VolumeReach::Unknown,
@@ -182,6 +184,19 @@ mod tests {
         assert_eq!(beside("1"), ComputeAmounts { cpu_millis: 2_800, memory_bytes: 5 << 30 });
         assert_eq!(beside("9").cpu_millis, 500, "an overcommitted node must not block an unchanged request");
         assert_eq!(capacity(node, Some(&own), &[]), node);
+    }
+
+    #[tokio::test]
+    async fn a_node_that_could_not_be_read_is_not_taken_for_one_without_constraints() {
+        let set = json!({"metadata": {"name": "a"}, "spec": {"selector": {}, "template": {}}});
+        let pod = json!({"metadata": {"name": names::pod("a")}, "spec": {"nodeName": "n", "containers": []}});
+        let (set, pod): (StatefulSet, Pod) = serde_json::from_value(json!([set, pod])).unwrap();
+        let objects = &Objects { sets: vec![set.into()], pods: vec![pod.into()], ..Objects::default() };
+        for (code, expected) in [(500, vec!["node n"]), (403, vec![])] {
+            let (client, mut unread) = (&answering(vec![failure(code, "Failure", "no")]), Vec::new());
+            HostReader { client, nodes: &NodeCache::default(), objects, live: None }.read(&mut unread).await;
+            assert_eq!(unread, expected);
+        }
     }
 
     #[tokio::test]
