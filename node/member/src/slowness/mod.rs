@@ -93,6 +93,7 @@ pub(crate) struct Slowness {
     unwritten: VecDeque<Unwritten>,
     stall_due: Option<Time>,
     pub(crate) pace: ProbePace,
+    /// When the last heartbeat arrived, unless this member has led since.
     last_heartbeat: Option<Time>,
     stepped: Time,
     announced: Index,
@@ -280,7 +281,11 @@ impl Member {
 
     /// Looks for a delay in a heartbeat, or in the response to one, that the core has just handled.
     pub(crate) fn time_heartbeat(&mut self, now: Time, from: MemberId) {
-        let delay_us = match (self.node().round_trip_us(from), self.slowness.peers.get(&from)) {
+        let round_trip_us = self.node().round_trip_us(from);
+        if round_trip_us.is_some() {
+            self.slowness.last_heartbeat = None;
+        }
+        let delay_us = match (round_trip_us, self.slowness.peers.get(&from)) {
             _ if !self.config.voters.contains(&from) => 0,
             (Some(round_trip_us), Some(peer)) => round_trip_us.saturating_sub(peer.distance.current_us()),
             // Probes must first measure the distance.

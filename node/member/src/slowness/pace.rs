@@ -12,7 +12,7 @@ const IDLE_PROBE_US: u64 = 2_000_000;
 /// A member is in use after this many requests within one idle interval. Readiness checks alone stay below that.
 const REQUESTS_MIN: u64 = 12;
 /// No shorter delay can make a member slow.
-pub(super) const NOTABLE_DELAY_US: u64 = 10_000;
+pub(super) const NOTABLE_DELAY_US: u64 = super::SlowCause::Cpu.floor_us();
 /// Notable delays must add up to this within `DELAYS_WINDOW_US`, because every shared machine has single ones.
 const DELAYS_SUM_US: u64 = 100_000;
 const DELAYS_WINDOW_US: u64 = 1_000_000;

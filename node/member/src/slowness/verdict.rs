@@ -52,7 +52,7 @@ impl SlowCause {
     }
 
     /// Smaller delays do no harm, whatever the peers achieve.
-    pub(super) fn floor_us(self) -> u64 {
+    pub(super) const fn floor_us(self) -> u64 {
         match self {
             SlowCause::Cpu | SlowCause::Network => 10_000,
             SlowCause::Disk => 25_000,
