@@ -97,9 +97,10 @@ async fn supervise(client: &Client, args: &Args) -> Result<()> {
     client.delete(Keys::prefix("inventory/")).await?;
     client.put(STOCK, args.stock.to_string()).await?;
     let (auditors, sellers) = (start("--auditor", AUDITORS)?, start("--seller", args.sellers)?);
-    await_all(sellers, "a seller")?;
+    // The auditors must also stop after a seller has failed.
+    let selling = await_all(sellers, "a seller");
     client.put(CLOSED, "").await?;
-    await_all(auditors, "an auditor")?;
+    selling.and(await_all(auditors, "an auditor"))?;
     let sold = number_at(client, COUNTED).await?;
     println!("{} in stock, {sold} sold", args.stock);
     ensure!(sold == args.stock, "the stock was not sold exactly once");
