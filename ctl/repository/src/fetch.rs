@@ -54,8 +54,10 @@ impl Repository {
             }
         }
         let mut state = fetched.map_err(|error| match error.reason {
-            Corrupt => Corrupt
-                .error(format!("{error}; `quoratectl backup list` shows what --backup or --to-revision can restore")),
+            Corrupt => Corrupt.error(format!(
+                "{error}; `quoratectl backup list` shows what --backup or --to-revision can restore. After \
+                 `quoratectl backup verify` has marked a damaged backup, the default is the newest state without it"
+            )),
             _ => error,
         })?;
         state.warnings.extend(points.inventory.warnings());

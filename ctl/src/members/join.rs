@@ -76,6 +76,8 @@ pub(super) fn missing_flags(new: &pb::Member) -> Vec<&'static str> {
             "also give quorate-node --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
         ),
         (uses_tls(&new.client_ur_ls), "also give quorate-node --cert-file and --key-file"),
+        // Without client URLs, the flags are appended to those that the member already has.
+        (new.client_ur_ls.is_empty(), "behind a proxy or NAT, keep the member's own --listen-peer-urls instead"),
     ];
     notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect()
 }
@@ -105,6 +107,7 @@ mod tests {
         let member = |id, url| pb::Member { id, name: "m".into(), peer_ur_ls: urls(url), ..pb::Member::default() };
         let flags = flags(&member(2, "https://b:1"), &[member(1, "https://a:1")]);
         assert_eq!(flags[2], "--initial-cluster=1=https://a:1,m=https://b:1");
+        assert!(missing_flags(&member(2, "http://b:1"))[0].contains("own --listen-peer-urls"));
         assert!(missing_flags(&member(2, "https://b:1"))[0].contains("--peer-cert-file"));
     }
 }

@@ -35,7 +35,8 @@ pub(super) fn replace(args: &Args) -> String {
          followed by those that the second command prints. If it has a configuration file, put those there instead. \
          Skip the first command if the member is no longer listed. If the disk of the only member is damaged, follow \
          docs/operate/disk-faults.md#recover-the-only-voter instead. If no majority \
-         remains, or if you meant to restore or re-create the cluster, see docs/operate/recovery.md#halted-members",
+         remains, or if you meant to restore or re-create the cluster, see \
+         docs/operate/standalone-recovery.md#halted-members",
         args.name,
         args.data_dir.display(),
         commands(args, &args.name)

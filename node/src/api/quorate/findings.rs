@@ -36,7 +36,7 @@ pub(super) use replica::SeedProgress;
 pub(super) use space::SpaceFacts;
 pub(super) use upgrade::UpgradeFacts;
 
-const REPLACE: &str = "replace the member: run `quoratectl member remove` and then `quoratectl member add`, or \
+const REPLACE: &str = "replace the member: follow docs/operate/standalone-recovery.md#replace-a-member, or use \
                        `kubectl quorate replace` if the operator manages the cluster";
 
 /// What to do about a finding. Plain text is a remedy that needs a person.

@@ -35,6 +35,8 @@ pub(super) struct Counts {
     /// this member is slow.
     warned_of_stall: Option<Time>,
     warned_of_slowness: Option<Time>,
+    /// The value of `leader_changes` when a pre-vote was last logged.
+    logged_pre_vote: Option<u64>,
 }
 
 impl Counts {
@@ -82,6 +84,12 @@ impl Counts {
                     "leader ready: own term's no-op committed and applied"
                 );
             }
+            // A member that is cut off asks several times a second, which would hide the cause in its log.
+            RaftEvent::BecamePreCandidate { term } => {
+                if self.logged_pre_vote.replace(self.leader_changes) != Some(self.leader_changes) {
+                    tracing::info!(term, "asking for pre-votes");
+                }
+            }
             event => log_event(event),
         }
     }
@@ -110,10 +118,10 @@ fn log_event(event: &RaftEvent) {
             "a member's log is shorter than it had reported as durable: it lost its disk and no longer counts toward a quorum; \
              replace it under another id"
         ),
-        RaftEvent::BecamePreCandidate { term } => tracing::info!(term, "asking for pre-votes"),
         RaftEvent::BecameCandidate { term } => tracing::info!(term, "asking for votes"),
         RaftEvent::BecameLeader { .. }
         | RaftEvent::BecameFollower { .. }
+        | RaftEvent::BecamePreCandidate { .. }
         | RaftEvent::LeaderReady { .. }
         | RaftEvent::Reverted { .. } => {}
     }
