@@ -91,14 +91,6 @@ impl Incident {
             Incident::Move | Incident::Term => 600,
         })
     }
-
-    /// Returns the target p50 and p99 of the write gap in milliseconds, and whether all requests must succeed.
-    fn goal(self) -> (f64, f64, bool) {
-        match self {
-            Incident::Kill => (200.0, 400.0, false),
-            Incident::Move | Incident::Term => (10.0, 25.0, true),
-        }
-    }
 }
 
 /// The measurements of one event.
@@ -146,7 +138,7 @@ fn side(name: &'static str, kind: Kind, path: &Path, dir: &Path, ports: u16, fla
 
 async fn all(args: &ProbeArgs, sides: &mut [Side]) -> Result<()> {
     let mut table = ResultTable::new(
-        "Event | Server | Target | p50 ms | p99 ms | Max ms | Quiet p50 | Quiet p99 | Probes written | Probes failed | Others failed",
+        "Event | Server | p50 ms | p99 ms | Max ms | Quiet p50 | Quiet p99 | Probes written | Probes failed | Others failed",
     );
     let (mut rng, positions) = (Rng::with_seed(1), Vec::from_iter(0..sides.len()));
     for &kind in &args.kinds {
@@ -160,13 +152,7 @@ async fn all(args: &ProbeArgs, sides: &mut [Side]) -> Result<()> {
             let quiet = percentiles_ms(rounds.samples(at).map(|one| one.quiet), [50, 99]);
             let total = |count: fn(&Sample) -> u64| rounds.samples(at).map(count).sum::<u64>() as f64;
             let counts = [total(|one| one.written), total(|one| one.probe_failed), total(|one| one.load_failed)];
-            let (p50, p99, none_fails) = kind.goal();
-            let is_met = gaps[0] <= p50 && gaps[1] <= p99 && (!none_fails || counts[1..] == [0.0; 2]);
-            let (verdict, failures) =
-                (if is_met { "met" } else { "**missed**" }, if none_fails { ", 0 failed" } else { "" });
-            let target = format!("{verdict}: p50 ≤ {p50}, p99 ≤ {p99}{failures}");
-            let target = if side.name == "etcd" { "-" } else { target.as_str() };
-            table.row(&[kind.name(), side.name, target], &[&gaps[..], &quiet, &counts].concat());
+            table.row(&[kind.name(), side.name], &[&gaps[..], &quiet, &counts].concat());
         }
     }
     Ok(())

@@ -51,6 +51,9 @@ pub struct KubernetesLoadOptions {
     /// Use plain text instead of mutual TLS
     #[arg(long)]
     no_tls: bool,
+    /// Also print the CPU time of each thread during `steady`
+    #[arg(long)]
+    threads: bool,
     /// Measure only the current build
     #[arg(long, conflicts_with_all = ["against", "etcd"])]
     alone: bool,
@@ -141,7 +144,11 @@ pub async fn run(options: &KubernetesLoadOptions, setup: &BenchSetup) -> Result<
         mix.compaction_interval
     );
     let rounds = PairedRounds::run(setup.rounds, &sides, async |side| measure(options, setup, &mix, side)).await?;
-    report::print(&rounds, &sides.iter().map(|side| side.name).collect::<Vec<_>>());
+    let names: Vec<_> = sides.iter().map(|side| side.name).collect();
+    report::print(&rounds, &names);
+    if options.threads {
+        report::print_threads(&rounds, &names);
+    }
     Ok(())
 }
 

@@ -142,7 +142,6 @@ impl MixRun<'_> {
         figures.add("Write throttling, seconds", after.throttled_seconds_since(&before));
         figures.add("CPU of all members, millicores", us_per_write * load.writes / elapsed_ms);
         figures.add("CPU of all members, µs per write", us_per_write);
-        figures.add("Busiest serial thread, µs per write", figures.busiest_serial_thread());
         figures.add("CPU of the generator, millicores", generator_us / elapsed_ms);
         figures.add("Size at the end, MiB", after.bytes / MIB);
         figures.add("Peak memory of a member, MiB", peaks.into_iter().max().map(|bytes| bytes as f64 / MIB));

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::usage::EXITED;
 use crate::bench::rounds::PairedRounds;
 use crate::bench::table::ResultTable;
 
@@ -30,13 +29,6 @@ impl MixFigures {
         let times: Vec<f64> = self.threads.iter().map(|member| member.get(name).copied().unwrap_or(0.0)).collect();
         [times.first().copied().unwrap_or(f64::NAN), times.iter().copied().fold(0.0, f64::max), times.iter().sum()]
     }
-
-    /// The highest time of any thread on any member, except for the pools that grow with the number of cores.
-    pub fn busiest_serial_thread(&self) -> Option<f64> {
-        let serial =
-            self.threads.iter().flatten().filter(|(name, _)| !["services", "scan", EXITED].contains(&name.as_str()));
-        serial.map(|(_, us)| *us).reduce(f64::max)
-    }
 }
 
 /// `names` has the name of each side.
@@ -51,6 +43,9 @@ pub fn print(rounds: &PairedRounds<MixFigures>, names: &[&str]) {
             table.row(&[name], &[rounds.subject(|figures| figures.row(name))]);
         }
     }
+}
+
+pub fn print_threads(rounds: &PairedRounds<MixFigures>, names: &[&str]) {
     for (side, store) in names.iter().enumerate() {
         let all = rounds.samples(side).flat_map(|figures| &figures.threads).flatten();
         let threads: BTreeSet<&str> = all.filter(|(_, us)| **us >= 0.05).map(|(name, _)| name.as_str()).collect();

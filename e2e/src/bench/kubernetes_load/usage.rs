@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use crate::bench::cluster::process_cpu_us;
 
 /// The name for the time that threads used between their last sample and their exit.
-pub const EXITED: &str = "(exited)";
+const EXITED: &str = "(exited)";
 
 /// The CPU time that the threads of a process use after the meter is started.
 #[derive(Debug)]
