@@ -1,6 +1,6 @@
 module quorate.dev/rig/storage
 
-go 1.27.0
+go 1.27.3
 
 require k8s.io/apiserver v0.38.0
 
