@@ -189,8 +189,11 @@ pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     }
     let target = TestCluster::bring_up(KindSlot::Test, programs, &tools, args.current_context)?;
     let audit_from = target.audit_log_bytes();
+    // The long scenarios saturate the machine, and the default request would leave the operator almost no CPU time.
+    let values =
+        if args.all { &["certManager=true", "resources.requests.cpu=500m"][..] } else { &["certManager=true"] };
     // Install and then upgrade, as a user who runs the install command twice would.
-    let install = || target.install_chart(&["certManager=true"]);
+    let install = || target.install_chart(values);
     let installed = install().and_then(|()| install());
     let for_all = target.kind.as_ref().filter(|_| args.all);
     let installed = installed.and_then(|()| for_all.map_or(Ok(()), kind::KindCluster::install_network_policies));
