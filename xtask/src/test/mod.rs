@@ -314,7 +314,9 @@ mod tests {
     fn the_manual_describes_every_part_of_the_test_suite() {
         let page = std::fs::read_to_string(crate::cmd::root().join("docs/internals/testing.md")).unwrap();
         for part in PARTS {
-            assert!(page.contains(&format!("| `{}` |", part.name)), "docs/internals/testing.md lacks {}", part.name);
+            let mut first_cells = page.lines().filter_map(|line| line.split('|').nth(1));
+            let is_listed = first_cells.any(|cell| cell.contains(&format!("`{}`", part.name)));
+            assert!(is_listed, "docs/internals/testing.md lacks {}", part.name);
         }
     }
 }
