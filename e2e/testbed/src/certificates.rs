@@ -29,7 +29,7 @@ impl TempCa {
         params.distinguished_name.push(DnType::CommonName, "test CA");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let pem = params.self_signed(&key).expect("a CA certificate").pem();
         let dir = tempfile::tempdir().expect("a temporary directory");
         let test_ca = TempCa { dir, issuer: Issuer::new(params, key), not_after: None };
@@ -50,7 +50,7 @@ impl TempCa {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.not_after = self.not_after.map_or(params.not_after, Into::into);
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let cert = params.signed_by(&key, &self.issuer).expect("a certificate");
         let path = |extension| self.dir.path().join(format!("{common_name}.{extension}"));
         let identity = TestIdentity { cert: path("crt"), key: path("key") };

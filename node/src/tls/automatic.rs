@@ -55,7 +55,10 @@ fn provide(dir: &Path, prefix: &'static str, urls: &[String], years: u16) -> Res
     if paths.key.exists() && check(&paths.cert, &hosts).is_ok() {
         return Ok(paths);
     }
-    let (key, mut request) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new(Vec::from_iter(hosts))?);
+    let (key, mut request) = (
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        rcgen::CertificateParams::new(Vec::from_iter(hosts))?,
+    );
     let now = OffsetDateTime::now_utc();
     (request.not_before, request.not_after) = (now - Duration::HOUR, now + Duration::days(365) * years);
     request.distinguished_name.push(rcgen::DnType::CommonName, "quorate");

@@ -86,7 +86,7 @@ impl FakeIssuer {
         params.distinguished_name.push(DnType::CommonName, "the suite's authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let pem = params.self_signed(&key)?.pem();
         Ok(FakeIssuer { issuer: Issuer::new(params, key), pem })
     }
@@ -116,7 +116,7 @@ impl FakeIssuer {
             Lifetime::Long => (now - time::Duration::minutes(5), now + time::Duration::hours(2)),
             Lifetime::Over => (now - time::Duration::hours(2), now - time::Duration::minutes(1)),
         };
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
         Ok(Made { ca: self.pem.clone(), certificate, key: key.serialize_pem() })
     }

@@ -96,7 +96,8 @@ async fn with_new_token<T>(
 #[tokio::test]
 async fn token_expiry_refuses_new_calls_but_keeps_open_streams() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    std::fs::write(&file, rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem())
+        .unwrap();
     let check = async |flag: &str| {
         let Secured { bed: _bed, anonymous, .. } = secured(1, &[flag]).await;
         let (app, (requests, mut watch)) = with_new_token(&anonymous, async |app| {

@@ -53,7 +53,10 @@ pub struct Draft {
 
 impl Draft {
     fn new(name: &str, extension: (u8, bool, Vec<u8>)) -> Draft {
-        let (key, subject) = (KeyPair::generate().unwrap().into(), vec![common_name(UTF8, name.as_bytes())]);
+        let (key, subject) = (
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().into(),
+            vec![common_name(UTF8, name.as_bytes())],
+        );
         Draft { key, is_version_1: false, serial: 1, years: [2019, 2099], subject, extensions: vec![extension] }
     }
 

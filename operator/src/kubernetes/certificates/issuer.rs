@@ -32,7 +32,8 @@ impl CertificateIssuer<'_> {
     pub fn put_ca(&self, data: &mut SecretData, name: &str) -> Result<(), CertificateFault> {
         let mut params = CertificateParams::default();
         let now = now_seconds();
-        let pair = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map_err(|error| format!("cannot generate a key: {error}"))?;
         // Successive CAs need different names, because clients find an issuer by its name.
         let unique = u32::from_be_bytes(pair.public_key_raw().last_chunk().copied().unwrap_or_default());
         params
@@ -85,7 +86,8 @@ impl CertificateIssuer<'_> {
         for (entry, role) in leaves {
             let mut params = self.leaf(holder, role, by.not_after)?;
             params.distinguished_name.push(DnType::CommonName, common_name.unwrap_or(role));
-            let pair = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
+            let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .map_err(|error| format!("cannot generate a key: {error}"))?;
             let made =
                 params.signed_by(&pair, &issuer).map_err(|error| format!("cannot sign the certificate: {error}"))?;
             let mut chain = made.pem().into_bytes();

@@ -26,7 +26,10 @@ const STEP_LIMIT: Duration = Duration::from_secs(90);
 
 pub async fn run(cluster: &Cluster) -> Result<String> {
     let fixture = UserFixture { cluster, name: "accounted" };
-    let empty_list = revocation_list(&Issuer::new(CertificateParams::default(), KeyPair::generate()?), None)?;
+    let empty_list = revocation_list(
+        &Issuer::new(CertificateParams::default(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?),
+        None,
+    )?;
     let metadata = json!({"name": REVOCATION_SECRET});
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": empty_list});
     cluster.apply(&secret).await?;
@@ -155,7 +158,8 @@ async fn revoke_certificate(fixture: &UserFixture<'_>, member: &str) -> Result<(
     poll::until("a read", STEP_LIMIT, POLL, async || etcdctl(fixture, &read, None).await).await?;
     let credentials = fixture.secret(&format!("{USER}-credentials")).await?;
     // Members do not verify the signature of a revocation list, so the CA's key is not needed.
-    let issuer = Issuer::from_ca_cert_pem(&credentials["ca.crt"], KeyPair::generate()?)?;
+    let issuer =
+        Issuer::from_ca_cert_pem(&credentials["ca.crt"], KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?;
     let list = revocation_list(&issuer, Some(serial_number(&credentials["tls.crt"])?))?;
     fixture.patch("secrets", REVOCATION_SECRET, json!({"stringData": list})).await?;
     let mut attempts = 0;
