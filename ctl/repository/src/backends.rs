@@ -158,6 +158,8 @@ fn s3(options: &RepositoryOptions, bucket: &str) -> Result<StorageClients> {
     let url = if is_virtual { host.replacen("://", &format!("://{bucket}."), 1) } else { host };
     let parsed =
         Url::parse(&url).map_err(|_| invalid("storage-addressing", "virtual", "use path with an IP address"))?;
+    // All requests must go to `url`, so only the endpoint can select a dual-stack host.
+    builder = builder.with_config(AmazonS3ConfigKey::UseDualstackEndpoint, "false");
     if endpoint.is_some() {
         builder = builder.with_config(S3Endpoint, &url);
     }
@@ -208,7 +210,8 @@ fn google(options: &RepositoryOptions, bucket: &str) -> Result<StorageClients> {
     let unusual_modes = [builder.get_config_value(&SkipSignature)];
     let builder =
         builder.with_bucket_name(bucket).with_retry(no_retries()).with_client_options(connector.options.clone());
-    let store = configured(builder.with_http_connector(connector.clone()).build())?;
+    // Bulk deletion needs the JSON API, and reports a refusal in a form that looks like an outage.
+    let store = configured(builder.with_disable_bulk_delete(true).with_http_connector(connector.clone()).build())?;
     let url = format!("{}/{bucket}", endpoint.as_deref().unwrap_or("https://storage.googleapis.com"));
     let extras = extras(&connector, &url, RequestSigner::Google(store.credentials().clone()), &unusual_modes)?;
     Ok(clients(store, extras))

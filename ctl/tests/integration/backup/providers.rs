@@ -11,6 +11,7 @@ use super::BackupShell;
 
 const S3: [(&str, &str); 3] =
     [("QUORATE_REPOSITORY", "s3://bucket"), ("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+const GOOGLE_ACCOUNT: &str = r#"{"private_key":"","private_key_id":"","client_email":"","disable_oauth":true}"#;
 
 /// Starts a server with a fixed response. Returns its URL, and a channel that receives the request line and headers of
 /// each request.
@@ -91,10 +92,9 @@ fn workload_identity_is_used_only_if_its_flag_is_set() {
 #[test]
 fn google_and_azure_storage_use_the_configured_endpoint_and_report_denied_access() {
     let (url, requests) = serve("403 Forbidden", "");
-    let account = r#"{"private_key":"","private_key_id":"","client_email":"","disable_oauth":true}"#;
     let shell = BackupShell::new().with([
         ("QUORATE_STORAGE_ENDPOINT", url.as_str()),
-        ("GOOGLE_SERVICE_ACCOUNT_KEY", account),
+        ("GOOGLE_SERVICE_ACCOUNT_KEY", GOOGLE_ACCOUNT),
         ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
         ("AZURE_STORAGE_SAS_KEY", "?sig=SECRET\n"),
     ]);
@@ -120,10 +120,9 @@ fn a_repository_is_not_empty_if_a_later_page_of_the_object_version_listing_has_a
         };
         ("200 OK", body)
     });
-    let account = r#"{"private_key":"","private_key_id":"","client_email":"","disable_oauth":true}"#;
     let shell = BackupShell::new().with([
         ("QUORATE_STORAGE_ENDPOINT", url.as_str()),
-        ("GOOGLE_SERVICE_ACCOUNT_KEY", account),
+        ("GOOGLE_SERVICE_ACCOUNT_KEY", GOOGLE_ACCOUNT),
         ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
         ("AZURE_STORAGE_SAS_KEY", "sig=SECRET"),
     ]);
@@ -133,4 +132,22 @@ fn a_repository_is_not_empty_if_a_later_page_of_the_object_version_listing_has_a
     std::fs::write(shell.path("federation.json"), r#"{"type":"external_account"}"#).unwrap();
     let federated = shell.with([("GOOGLE_APPLICATION_CREDENTIALS", "federation.json")]);
     assert!(federated.fails("list --repository gs://bucket", "InvalidConfiguration").contains("external_account"));
+}
+
+#[test]
+fn google_storage_gets_a_plain_request_for_each_deletion() {
+    let listing = "<ListBucketResult><Contents>\
+        <Key>0000000000000001-0000000000000001-1/backups/a/0000000000000001/part-000000</Key>\
+        <Size>1</Size><LastModified>2020-01-01T00:00:00Z</LastModified></Contents>\
+        <CommonPrefixes><Prefix>0000000000000001-0000000000000001-1/</Prefix></CommonPrefixes></ListBucketResult>";
+    let (url, requests) =
+        serve_with(move |head| if head.starts_with("GET") { ("200 OK", listing) } else { ("403 Forbidden", "") });
+    let shell = BackupShell::new().with([
+        ("QUORATE_REPOSITORY", "gs://bucket"),
+        ("QUORATE_STORAGE_ENDPOINT", url.as_str()),
+        ("GOOGLE_SERVICE_ACCOUNT_KEY", GOOGLE_ACCOUNT),
+    ]);
+    shell.fails("delete --history 0000000000000001-0000000000000001-1 --all --force", "AccessDenied");
+    let request = requests.try_iter().find(|request| !request.starts_with("GET")).unwrap();
+    assert!(request.starts_with("DELETE /bucket/"), "{request}");
 }

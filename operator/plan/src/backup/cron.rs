@@ -34,3 +34,17 @@ impl CronSchedule {
         u64::try_from(next.timestamp().as_millisecond()).ok()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_weekday_step_from_monday_includes_sunday() {
+        const DAY_MS: u64 = 86_400_000;
+        let spec = serde_json::json!({"clusterName": "a", "repository": {"claimName": "b"}, "schedule": "0 0 * * 1/2"});
+        let schedule = CronSchedule::parse(&serde_json::from_value(spec).unwrap()).unwrap();
+        // Day 0 was a Thursday.
+        assert_eq!(schedule.next_after(2 * DAY_MS), Some(3 * DAY_MS));
+    }
+}

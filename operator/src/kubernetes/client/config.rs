@@ -1,8 +1,7 @@
 //! Configures the API server client from a kubeconfig or the pod's service account, with the same proxy that kubectl
 //! would use.
 //!
-//! The client library matches `NO_PROXY` against the proxy's address instead of the server's, so this module selects
-//! the proxy.
+//! The client library applies `NO_PROXY` even to a kubeconfig's `proxy-url`, so this module selects the proxy.
 
 use std::path::Path;
 
