@@ -26,8 +26,5 @@ pub async fn run(setup: &BenchSetup) -> Result<()> {
         .await?;
         table.row(&[name], &[rounds.compare(|one| one.rate), rounds.compare(|one| one.p99_us)].concat());
     }
-    println!(
-        "\nTargets: a rate ratio of at least 0.90 with authentication, and a p99 ratio of at most 2.00 with logins."
-    );
     Ok(())
 }

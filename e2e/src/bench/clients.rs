@@ -13,8 +13,6 @@ use super::rounds::PairedRounds;
 use super::setup::BenchSetup;
 use super::table::ResultTable;
 
-const TARGET: f64 = 0.9;
-
 #[derive(Args, Debug)]
 pub struct ClientBenchOptions {
     /// Numbers of concurrent writers that share one client; each number gives one table row
@@ -26,9 +24,7 @@ pub struct ClientBenchOptions {
 }
 
 pub async fn run(options: &ClientBenchOptions, setup: &BenchSetup) -> Result<()> {
-    let mut table = ResultTable::new(&format!(
-        "Library | Baseline | Writers | Target of {TARGET} | Puts/s | Rate ratio | Member CPU ratio"
-    ));
+    let mut table = ResultTable::new("Library | Baseline | Writers | Puts/s | Rate ratio | Member CPU ratio");
     let e2e = setup.programs.join("quorate-e2e");
     for (language, baseline, program, subcommand) in
         [("Rust", "stub", &e2e, Some("put-load")), ("Go", "etcd", &options.go_load, None)]
@@ -43,8 +39,7 @@ pub async fn run(options: &ClientBenchOptions, setup: &BenchSetup) -> Result<()>
             })
             .await?;
             let [rate, _, ratio] = rounds.compare(|one| one.rate);
-            let verdict = if ratio >= TARGET { "met" } else { "**missed**" };
-            table.row(&[language, baseline, &writers, verdict], &[rate, ratio, rounds.ratio(|one| one.server_cpu_us)]);
+            table.row(&[language, baseline, &writers], &[rate, ratio, rounds.ratio(|one| one.server_cpu_us)]);
         }
     }
     Ok(())

@@ -57,7 +57,6 @@ pub async fn run(setup: &BenchSetup) -> Result<()> {
         .await?;
         table.row(&[&lock_wait_ms.to_string()], &rounds.compare(|rate| *rate));
     }
-    println!("\nTarget: a ratio of commits per second of at least 0.5.");
     Ok(())
 }
 

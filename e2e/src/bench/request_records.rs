@@ -32,9 +32,6 @@ pub async fn run(setup: &BenchSetup) -> Result<()> {
     let logged = [start(&["--audit-log-level=writes"]).await?, start(&[]).await?];
     compare("Every write logged", &logged).await?;
     println!("\nThe audit log received {} records and dropped none.", count_records(&logged[0])?);
-    println!(
-        "Targets: a rate ratio of at least 0.97 with accounting and limits, 0.98 with tracing, and 0.90 with the audit log."
-    );
     Ok(())
 }
 

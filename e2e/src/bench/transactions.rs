@@ -55,7 +55,6 @@ pub async fn run(setup: &BenchSetup) -> Result<()> {
             table.row(&[name, &readers.to_string()], &figures.concat());
         }
     }
-    println!("\nTarget: at {RATE} commits per second, no failed read and a read p99 below 1000 ms.");
     Ok(())
 }
 

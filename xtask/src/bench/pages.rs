@@ -58,9 +58,7 @@ fn with_results(page: &str, name: &str, commit: &str, output: &str) -> Result<St
     let section = sections(page)?.into_iter().find(|section| section.name == name);
     let results =
         section.and_then(|section| section.results).with_context(|| format!("{PAGE} has no section {name}"))?;
-    // Omit the "Target" lines that benchmarks print, because they are meant for developers.
-    let lines: Vec<&str> = output.lines().filter(|line| !line.starts_with("Target")).collect();
-    let text = lines.join("\n").trim_end().to_owned();
+    let text = output.trim_end();
     Ok(format!("{}, at commit {commit}:\n\n{text}\n\n{}", &page[..results.start], &page[results.end..]))
 }
 
@@ -106,7 +104,7 @@ mod tests {
         let first = section("a", ", at commit c1:\n\n| new |\n\n");
         let page = with_results(&page, "a", "c1", "| new |\n").unwrap();
         assert_eq!(page, first.clone() + &section("b", ": old\n"));
-        let page = with_results(&page, "b", "c2", "| 7 |\n\nTarget: 5.\n").unwrap();
+        let page = with_results(&page, "b", "c2", "| 7 |\n\n").unwrap();
         assert_eq!(page, first + &section("b", ", at commit c2:\n\n| 7 |\n\n"));
         assert_eq!(sections(&page).unwrap()[1].args, "b --rounds 3");
     }

@@ -97,7 +97,6 @@ pub async fn run(options: &BackupBenchOptions, setup: &BenchSetup) -> Result<()>
         let rate_ratio = rounds.ratio(|(load, _)| load.rate);
         table.row(&[phase], &[seconds, p99, base_p99, p99_ratio, rate_ratio, growth, base_growth]);
     }
-    println!("\nTargets: a p99 ratio of at most 1.5, and memory growth less than 128 MiB above its baseline.");
     Ok(())
 }
 

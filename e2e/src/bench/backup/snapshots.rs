@@ -116,6 +116,5 @@ pub async fn run(
     let busy = PairedRounds::run(setup.rounds, &sides, save).await?;
     table.row(&["Save beside four writers, s"], &busy.compare(|(_, seconds)| *seconds));
     table.row(&["Their p99 meanwhile, ms"], &busy.compare(|(load, _)| load.p99_us / 1e3));
-    println!("\nTarget: every ratio is at most 1.");
     Ok(())
 }

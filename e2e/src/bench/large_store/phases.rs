@@ -87,8 +87,6 @@ pub async fn run(options: &LargeStoreOptions, setup: &BenchSetup, store: StoreFi
     }
     let (value_bytes, puts) = (store.value_bytes, acknowledged.iter().sum::<u64>());
     println!("\nThe values have {value_bytes} bytes. Every member had all {puts} acknowledged puts.");
-    println!("Targets: a p99 of at most 3 times normal, no election, and peak memory of at most 1.5 times the data.");
-    println!("Targets for latency do not apply to bulk writes, or to the restart of a single member.");
     Ok(())
 }
 

@@ -158,7 +158,5 @@ pub async fn run(options: &QuotaBenchOptions, setup: &BenchSetup) -> Result<()> 
     floods::run(&cluster, &quiet, &noisy, "", &mut table, setup).await?;
     let refused = rounds.subject(|(_, refused)| refused * 100.0);
     println!("\nThe noisy user sent {offered} puts/s, of which {refused:.0}% were refused.");
-    println!("Targets: a rate ratio of at least 0.97 with limits, and a p99 ratio of at most 1.50 with a noisy user.");
-    println!("Beside expensive requests, the target is a p99 ratio of at most 5.");
     Ok(())
 }
