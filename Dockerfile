@@ -30,7 +30,8 @@ RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
 FROM scratch AS prebuilt
 COPY quorate-operator quorate-node quorate-tx quorate-backup kubectl-quorate quoratectl quorate-postgres /out/bin/
 COPY ca-certificates.crt /out/
-COPY LICENSE THIRD-PARTY-* /out/licenses/
+COPY LICENSE /out/licenses/
+COPY THIRD-PARTY-NOTICES.txt THIRD-PARTY-RUST.html /out/licenses/
 
 FROM ${PROGRAMS} AS programs
 

@@ -519,7 +519,8 @@ pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
 }
 
 /// Returns the Dockerfile without its stages `compiled` and `kubeadm`. Docker's legacy builder runs every stage, even
-/// an unused one, and the `compiled` stage needs a base image.
+/// an unused one, and the `compiled` stage needs a base image. The notices are omitted too, because the image is not
+/// distributed.
 fn without_compiling(dockerfile: &str) -> Result<String> {
     let mut kept = String::new();
     let mut dropping = false;
@@ -529,7 +530,7 @@ fn without_compiling(dockerfile: &str) -> Result<String> {
             dropping = [" AS compiled", " AS kubeadm"].iter().any(|stage| line.trim_end().ends_with(stage));
             dropped |= dropping;
         }
-        if !dropping {
+        if !dropping && !line.starts_with("COPY THIRD-PARTY-") {
             kept.push_str(line);
         }
     }

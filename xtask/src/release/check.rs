@@ -117,6 +117,12 @@ fn package(programs: &Programs, dir: &Path) -> Result<()> {
     Run::new("sha256sum", "verifying checksums").args(["--check", CHECKSUMS]).dir(dir).run()?;
     let (manual, home) = (format!("{MANUAL}.tar.gz"), format!("{MANUAL}/index.html"));
     Run::new("tar", "finding the manual's first page").args(["-tf", &manual, &home]).dir(dir).run()?;
+    let notices = format!("{MANUAL}/{}", super::notices::NOTICES);
+    let notices =
+        Run::new("tar", "reading the manual's notices").args(["-xOf", &manual, &notices]).dir(dir).output()?;
+    for text in ["Highlight.js", "3. Neither the name", "elasticlunr", "Permission is hereby granted"] {
+        ensure!(notices.contains(text), "the notices in {manual} lack {text:?}");
+    }
     Run::new("tar", "extracting the plugin").args(["-xf", &ReleasePlatform::host()?.plugin_archive()]).dir(dir).run()
 }
 

@@ -214,6 +214,7 @@ fn package(staged: &Path, args: &ReleaseArgs, packaging: Packaging) -> Result<()
     step("release", "manual", || {
         let site = tempfile::tempdir()?;
         crate::site::build(&site.path().join(MANUAL))?;
+        notices::generate_for_manual(&site.path().join(MANUAL))?;
         archive::create(site.path(), &dist.join(format!("{MANUAL}.tar.gz")))
     })?;
     for &platform in &platforms {

@@ -1,11 +1,11 @@
-//! Collects the license texts and copyright notices that must accompany the released programs.
+//! Collects the license texts and copyright notices that must accompany the released programs and manual.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
 use super::platform::ReleasePlatform;
@@ -31,6 +31,15 @@ The programs are statically linked with the GNU C Library (glibc). That library 
 General Public License. To use a modified library, install it and build this version of Quorate from its source code, as
 its Dockerfile does. `apt-get source NAME=VERSION` downloads a source package on the distribution that is named for it.
 ";
+const MANUAL_INTRODUCTION: &str = "\
+The license of the text is in the file LICENSE. The page layout, style sheets and scripts are part of mdBook, whose source
+code (https://github.com/rust-lang/mdBook) is under the Mozilla Public License 2.0 (https://mozilla.org/MPL/2.0/).
+The licenses of the fonts are in the directory fonts. Each Font Awesome icon contains its own notice.
+The libraries that mdBook includes follow.
+";
+/// Rust's documentation has only the BSD license with two clauses.
+const BSD_THIRD_CLAUSE: &str = "3. Neither the name of the copyright holder nor the names of its contributors may be used \
+to endorse or promote products derived from this software without specific prior written permission.";
 
 #[derive(Deserialize)]
 struct CargoMetadata {
@@ -58,8 +67,7 @@ struct ThirdPartyComponent {
 /// Writes [`FILES`] for a platform's programs into `dir`, and returns the SBOM, which lists the same components.
 pub fn generate(platform: ReleasePlatform, system: &[SystemPackage], dir: &Path) -> Result<String> {
     let sbom = sbom::generate(platform, system)?;
-    let sysroot = cmd::output(Command::new("rustc").arg("--print=sysroot").current_dir(cmd::root()))?;
-    let rust_docs = Path::new(sysroot.trim()).join("share/doc/rust");
+    let rust_docs = rust_docs()?;
     copy(&cmd::root().join("LICENSE"), &dir.join("LICENSE"))?;
     copy(&rust_docs.join("COPYRIGHT-library.html"), &dir.join(RUST_NOTICES)).context("install Rust with rustup")?;
 
@@ -75,6 +83,38 @@ pub fn generate(platform: ReleasePlatform, system: &[SystemPackage], dir: &Path)
     }
     write(&dir.join(NOTICES), render(platform, &components))?;
     Ok(format!("{sbom:#}\n"))
+}
+
+/// Writes the license and the notices into the manual's rendered `site`.
+pub fn generate_for_manual(site: &Path) -> Result<()> {
+    let standard_texts = rust_docs()?.join("licenses");
+    let mut notices = format!("Third-party notices for the manual of Quorate {VERSION}\n\n{MANUAL_INTRODUCTION}");
+    for name in file_names(site)?.into_iter().filter(|name| name.ends_with(".js")) {
+        let script = fs::read_to_string(site.join(&name))?;
+        // A library begins with a comment that names its authors and license. mdBook's own scripts do not.
+        let Some((banner, _)) = script.strip_prefix("/*").and_then(|rest| rest.split_once("*/")) else { continue };
+        let terms = terms_of(banner, &standard_texts).with_context(|| format!("cannot find the license of {name}"))?;
+        notices += &format!("\n{0}\n{name}\n{0}\n\n/*{banner}*/\n\n{terms}", "=".repeat(80));
+    }
+    copy(&cmd::root().join("LICENSE"), &site.join("LICENSE"))?;
+    write(&site.join(NOTICES), notices)
+}
+
+/// Returns the terms of the license that a script's first comment names, without a copyright line.
+fn terms_of(banner: &str, standard_texts: &Path) -> Result<String> {
+    let read = |id: &str| fs::read_to_string(standard_texts.join(format!("{id}.txt")));
+    let text = if banner.contains("BSD-3-Clause") {
+        read("BSD-2-Clause")?.replace("\nTHIS SOFTWARE", &format!("\n{BSD_THIRD_CLAUSE}\n\nTHIS SOFTWARE"))
+    } else {
+        ensure!(banner.contains("MIT"), "its first comment names an unknown license: {banner}");
+        read("MIT")?
+    };
+    Ok(text.split_inclusive('\n').filter(|line| !line.contains("<year>")).collect())
+}
+
+fn rust_docs() -> Result<PathBuf> {
+    let sysroot = cmd::output(Command::new("rustc").arg("--print=sysroot").current_dir(cmd::root()))?;
+    Ok(Path::new(sysroot.trim()).join("share/doc/rust"))
 }
 
 pub fn copy_files(from: &Path, to: &Path) -> Result<()> {
@@ -171,5 +211,15 @@ mod tests {
         for license in ["Zlib", "(Zlib OR MIT OR ISC) AND MPL-2.0"] {
             assert!(describe("a", license, &[]).is_err(), "{license}");
         }
+    }
+
+    #[test]
+    fn a_script_gets_the_terms_that_it_names_and_an_unknown_license_is_refused() {
+        let standard = tempfile::tempdir().unwrap();
+        write(&standard.path().join("MIT.txt"), "Copyright <year>\nPermission\n").unwrap();
+        write(&standard.path().join("BSD-2-Clause.txt"), "2.\nTHIS SOFTWARE").unwrap();
+        assert_eq!(terms_of("MIT Licensed", standard.path()).unwrap(), "Permission\n");
+        assert!(terms_of("License: BSD-3-Clause", standard.path()).unwrap().starts_with("2.\n3. Neither"));
+        assert!(terms_of("GPL-3.0", standard.path()).is_err());
     }
 }

@@ -64,15 +64,15 @@ const fn full(name: &'static str, inputs: PartInputs, needs: &'static [Needs], r
 /// The parts that run the ignored Cargo tests whose reason names them.
 pub const RUNS_IGNORED: [&str; 7] = ["slow", "tools", "postgres", "ecosystem", "replicas", "raft-search", "mutants"];
 
-const INSTALL: &[Needs] = &[Needs::Build, Needs::History, Needs::Kind, Needs::Python];
+const INSTALL: &[Needs] = &[Needs::Build, Needs::Dpkg, Needs::History, Needs::Kind, Needs::Python];
 const ALL_SCENARIOS: &[Needs] = &[Needs::Kind, Needs::Servers, Needs::Utilities];
 
 /// All test parts, in the order in which they start within their lanes.
 pub static PARTS: &[TestPart] = {
     use Lane::{Background, Foreground};
     use Needs::{
-        Arm64, Browser, Build, Clippy, Conformance, Debootstrap, Ecosystem, Faults, Go, History, Kind, Node, Postgres,
-        Python, Root, Rustfmt, Servers, Tests, Utilities,
+        Arm64, Browser, Build, Clippy, Conformance, Debootstrap, Dpkg, Ecosystem, Faults, Go, History, Kind, Node,
+        Postgres, Python, Root, Rustfmt, Servers, Tests, Utilities,
     };
     use PartInputs::{Code, Commit, Package, Tree};
     use Tier::{Default, System};
@@ -107,7 +107,7 @@ pub static PARTS: &[TestPart] = {
             clients::released::check_go_and_python(&run.programs()?)
         }),
         part("console", System, Foreground, &[Build, Node, Browser], |run| console::suite(&run.programs()?)),
-        part("packaging", System, Foreground, &[Build, History, Go, Python], |run| {
+        part("packaging", System, Foreground, &[Build, Dpkg, History, Go, Python], |run| {
             release::check::files(&run.programs()?).and(suite::argocd_health())
         }),
         part("tools", System, Foreground, &[Tests, Servers, Utilities], |run| {

@@ -26,6 +26,8 @@ pub enum Needs {
     /// The commits of earlier releases.
     History,
     Root,
+    /// The package database from which the license notices of a release are generated.
+    Dpkg,
     Go,
     /// curl, openssl, ssh-keygen and strace.
     Utilities,
@@ -97,6 +99,7 @@ impl Needs {
                 "the git history lacks the earlier releases: run `git fetch --unshallow`, or clone the repository",
             ),
             Needs::Root => (host::is_root(), "root is required: run `sudo -E cargo xtask test PART`"),
+            Needs::Dpkg => (has("dpkg-query"), "dpkg-query is missing: build the release files on Debian or Ubuntu"),
             Needs::Go | Needs::Servers | Needs::Kind => {
                 (version("go", "version") >= Some(GO_MIN), "Go is missing or too old: install Go 1.26 or later")
             }
