@@ -221,6 +221,10 @@ mod tests {
             let leaf = ders(&data[&crt(entry)].0).remove(0);
             let (_, leaf) = x509_parser::parse_x509_certificate(&leaf).expect("a certificate");
             assert_eq!(leaf.issuer(), root.subject(), "{holder:?}");
+            for certificate in [&root, &leaf] {
+                let curve = certificate.public_key().algorithm.parameters().and_then(|any| any.as_oid().ok());
+                assert_eq!(curve, Some(x509_parser::oid_registry::OID_EC_P256), "some clients support no other curve");
+            }
             assert!(identifies_ca(&secret(data.clone(), &by)), "{holder:?}");
             let names = leaf.subject_alternative_name().expect("readable").expect("there are names").value;
             let uri = format!("quorate://2f1c/{role}");
