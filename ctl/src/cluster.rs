@@ -107,6 +107,13 @@ async fn status(invocation: &Invocation) -> Result<()> {
         };
         invocation.print([line.trim_end()], json)?;
     }
+    if invocation.format == OutputFormat::Simple && survey.0.iter().all(|(_, result)| result.is_err()) {
+        note(
+            "\nNo endpoint gave its status, so the state of the cluster is unknown. Check the endpoints and your \
+             credentials, and then each member's process, log and network: see \
+             docs/operate/troubleshooting.md#no-member-answers",
+        );
+    }
     let mut verdict = Verdict::Healthy;
     match diagnosis::conclude(survey) {
         Ok((by, found)) => {

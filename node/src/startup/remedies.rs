@@ -30,9 +30,10 @@ pub(super) fn replace(args: &Args) -> String {
         return BY_OPERATOR.to_owned();
     }
     format!(
-        "Do nothing if a member named {} serves again, because this message is then outdated. If its own, current data directory still \
-         exists, put that back. Otherwise, to replace it under a new id, stop it, move {} aside, {}, and start it with its usual flags \
-         followed by those that the second command prints. If it has a configuration file, put those there instead. \
+        "Do nothing if a member named {} serves again, because this message is then outdated. If it was started on the wrong data \
+         directory or volume, start it on its own, current one. Otherwise, to replace it under a new id, stop it, move {} aside, {}, \
+         and start it with its usual flags followed by those that the second command prints. \
+         If it has a configuration file, put those there instead. \
          Skip the first command if the member is no longer listed. If the disk of the only member is damaged, follow \
          docs/operate/disk-faults.md#recover-the-only-voter instead. If no majority \
          remains, or if you meant to restore or re-create the cluster, see \

@@ -29,7 +29,7 @@ const JOIN_MS: u64 = 600_000;
 const LINKS_NAMED_MAX: usize = 4;
 
 fn remedy_for_absence(for_ms: u64, has_quorum: bool) -> FindingRemedy {
-    let start = "start it, or check its process, log and network";
+    let start = "check its log and network, and start it if it has stopped";
     match (for_ms < RESTART_MS, has_quorum) {
         (true, _) => waiting(&format!("wait if it is restarting, and stop no other member. Otherwise {start}")),
         (false, true) => format!("{start}. If its disk is lost, {REPLACE}").as_str().into(),
