@@ -18,7 +18,7 @@ use crate::transport::{
 
 /// Members reconnect within this time after a restart.
 const RECONNECT_MS: u64 = 3_000;
-/// A starting member on a busy machine can take this long for its first handshakes.
+/// A member on a busy machine can take this long for its first handshakes, or to replace stalled connections.
 const FIRST_CONNECTIONS_MS: u64 = 10_000;
 /// The last messages of a member can arrive this long after its end.
 const IN_FLIGHT_MS: u64 = 500;
@@ -105,8 +105,8 @@ impl BrokenLink<'_> {
             ),
             Failure::None | Failure::NoResponse | Failure::ConnectionFailed => (
                 Reason::LinkDown,
-                "repair the network between these members: check firewalls, routes and --listen-peer-urls. Stop no \
-                 member until then".into(),
+                "repair the network between these members: check firewalls, proxies, routes and --listen-peer-urls. \
+                 Stop no member until then".into(),
             ),
         }
     }
@@ -278,12 +278,14 @@ impl<'a> SurveyFacts<'a> {
             return None;
         }
         let message = format!(
-            "{} of {} can be reached from here, and none of them can serve requests",
+            "{} of {} can be reached from {}, and none of them can serve requests",
             self.answered().count(),
-            counted(self.members.len(), "member")
+            counted(self.members.len(), "member"),
+            self.own.name
         );
-        let is_pending = |one: &PeerContact| one.failure() <= Failure::NoResponse;
-        let is_connecting = self.own.uptime_ms < FIRST_CONNECTIONS_MS && self.own.peers.iter().any(is_pending);
+        let is_connecting = self.own.peers.iter().any(|one| {
+            one.failure() <= Failure::NoResponse && one.for_ms.min(self.own.uptime_ms) < FIRST_CONNECTIONS_MS
+        });
         let remedy = if self.is_majority(|member| member.error.is_empty()) {
             waiting("wait for the election. If this lasts, follow the other findings, and keep every data directory")
         } else if self.has_running_majority() || is_connecting {
@@ -292,7 +294,8 @@ impl<'a> SurveyFacts<'a> {
             waiting("wait until a majority of the initial members has started, or start them")
         } else {
             "run `quoratectl status` against the other members, which may have a quorum. Otherwise bring a majority \
-             back, and keep every data directory. If their machines are lost, follow docs/operate/recovery.md"
+             back by starting them or repairing the network, and keep every data directory. If their machines are lost, \
+             follow docs/operate/recovery.md"
                 .into()
         };
         let since_ms =

@@ -192,6 +192,18 @@ fn a_replacement_is_advised_only_after_a_minute_and_with_a_quorum() {
 }
 
 #[test]
+fn recovery_is_not_mentioned_while_stalled_connections_are_being_replaced() {
+    for (failure, for_ms, advises_waiting) in [
+        (Failure::NoResponse, 300, true),
+        (Failure::NoResponse, 10_000, false),
+        (Failure::ConnectionFailed, 300, false),
+    ] {
+        let found = ReportedCluster::new().isolate(0, failure, for_ms).through(0).remove(0);
+        assert_eq!((found.reason.as_str(), found.advises_waiting), ("NoQuorum", advises_waiting), "{found:?}");
+    }
+}
+
+#[test]
 fn the_disk_fault_of_an_absent_member_comes_first_with_and_without_a_quorum() {
     use crate::transport::{CANNOT_START, HAS_EXITED};
     for (failure, error, reason) in
