@@ -136,3 +136,20 @@ fn probes_are_frequent_only_after_a_delay() {
     probes_beside_reads(&mut bench, term, 15, 1);
     assert_eq!(probes_beside_reads(&mut bench, term, 4, 1), 2);
 }
+
+#[test]
+fn a_former_leader_does_not_take_its_own_term_for_a_late_heartbeat() {
+    let mut bench = Bench::new(MemberSettings::default());
+    bench.follow(LEADER, 1);
+    let term = bench.lead();
+    bench.propose(Token(1), &Command::ClusterVersion(ClusterVersion::V0_5));
+    bench.acknowledge(OTHER, term, bench.member.node().status().last_index);
+    probes_beside_reads(&mut bench, term, 61, 1);
+    let mut probes = 0;
+    for _ in 0..1_000 {
+        let mut output = bench.follow(LEADER, term + 1);
+        output.add(bench.pass(1_000));
+        probes += output.messages.iter().filter(|sent| matches!(sent, (OTHER, PeerMessage::Probe { .. }))).count();
+    }
+    assert!(probes <= 1, "{probes} probes in one second");
+}
