@@ -18,7 +18,7 @@ use crate::diagnosis;
 use crate::invocation::Invocation;
 use crate::members::{MemberCommand, move_leader};
 use crate::output::hex;
-use crate::survey::EndpointAnswer;
+use crate::survey::{EndpointAnswer, EndpointSurvey};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
@@ -68,6 +68,7 @@ impl ClusterCommand {
             ClusterCommand::Status { cluster: false } => status(invocation).await,
             ClusterCommand::Status { cluster: true } => {
                 let survey = diagnosis::ask(invocation, DiagnoseRequest::default()).await?;
+                advise_if_unanswered(invocation, &survey);
                 let (by, found) = diagnosis::conclude(survey).map_err(diagnosis::explain)?;
                 invocation.print(diagnosis::lines(&found, by), diagnosis::to_json(&found))?;
                 require_healthy(found.verdict())
@@ -93,6 +94,16 @@ fn require_healthy(verdict: Verdict) -> Result<()> {
     Ok(())
 }
 
+fn advise_if_unanswered<T>(invocation: &Invocation, survey: &EndpointSurvey<T>) {
+    if invocation.format == OutputFormat::Simple && survey.0.iter().all(|(_, result)| result.is_err()) {
+        note(
+            "No endpoint gave its status, so the state of the cluster is unknown. Check the endpoints and your \
+             credentials, and then each member's process, log and network: see \
+             docs/operate/troubleshooting.md#no-member-answers",
+        );
+    }
+}
+
 async fn status(invocation: &Invocation) -> Result<()> {
     // Unlike other commands, this one exits with 1 for a malformed endpoint.
     invocation.connection.config()?.urls()?;
@@ -107,13 +118,7 @@ async fn status(invocation: &Invocation) -> Result<()> {
         };
         invocation.print([line.trim_end()], json)?;
     }
-    if invocation.format == OutputFormat::Simple && survey.0.iter().all(|(_, result)| result.is_err()) {
-        note(
-            "\nNo endpoint gave its status, so the state of the cluster is unknown. Check the endpoints and your \
-             credentials, and then each member's process, log and network: see \
-             docs/operate/troubleshooting.md#no-member-answers",
-        );
-    }
+    advise_if_unanswered(invocation, &survey);
     let mut verdict = Verdict::Healthy;
     match diagnosis::conclude(survey) {
         Ok((by, found)) => {

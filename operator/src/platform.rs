@@ -143,7 +143,7 @@ pub enum ActError {
 }
 
 impl ActError {
-    #[cfg(feature = "kubernetes")]
+    #[cfg(any(test, feature = "kubernetes"))]
     pub(crate) fn at(self, part: StepPart) -> ActError {
         if let ActError::Failed(why) = self { ActError::FailedAt(part, why) } else { self }
     }

@@ -81,8 +81,8 @@ impl Verifier {
         let recorded = repository.put(&format!("{}/{}", backup.manifest.data.folder, health.marker()), detail).await;
         checked.map_err(|error| {
             VerificationFailed.error(match &recorded {
-                Ok(_) => format!("{}. The backup is now marked as damaged", error.message),
-                Err(why) => format!("{}. The backup could not be marked as damaged: {}", error.message, why.message),
+                Ok(_) => format!("{}. The backup is now marked as failed", error.message),
+                Err(why) => format!("{}. The backup could not be marked as failed: {}", error.message, why.message),
             })
         })?;
         recorded.map_err(|error| error.about("the backup passed verification, but the result cannot be recorded"))

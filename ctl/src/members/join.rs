@@ -77,7 +77,7 @@ pub(super) fn missing_flags(new: &pb::Member) -> Vec<&'static str> {
         ),
         (uses_tls(&new.client_ur_ls), "also give quorate-node --cert-file and --key-file"),
         // Without client URLs, the flags are appended to those that the member already has.
-        (new.client_ur_ls.is_empty(), "behind a proxy or NAT, keep the member's own --listen-peer-urls instead"),
+        (new.client_ur_ls.is_empty(), "behind a proxy or NAT, keep the member's own --listen-peer-urls, not this one"),
     ];
     notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect()
 }

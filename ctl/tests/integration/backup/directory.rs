@@ -51,7 +51,7 @@ async fn one_flipped_byte_fails_verification_and_the_last_good_backup_survives()
     flip(&shell, "bad", "part-000000");
     shell.fails("fetch out.db --if-exists", "Corrupt");
     assert!(!shell.path("out.db").exists());
-    assert!(shell.fails("verify", "VerificationFailed").ends_with("The backup is now marked as damaged"));
+    assert!(shell.fails("verify", "VerificationFailed").ends_with("The backup is now marked as failed"));
     assert_eq!(shell.ok("prune --keep 1")["lastVerified"]["name"], "good");
     shell.fails("delete --backup good", "LastVerifiedBackup");
     let fetched = shell.ok("fetch out.db");

@@ -79,6 +79,7 @@ fn a_member_that_restarts_without_a_quorum_is_diagnosed_with_the_users_in_its_lo
     cluster.members[0].kill();
     cluster.members[1].freeze();
     cluster.members[2].kill();
+    finds(&cluster, &format!("{ROOT} status"), 1, &["the state of the cluster is unknown", "#no-member-answers"]);
     cluster.members[0].start();
     finds(&cluster, &format!("{ROOT} status"), 1, &["NoQuorum", "unknown: "]);
     let steps = [
