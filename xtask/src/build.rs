@@ -297,7 +297,7 @@ mod tests {
     fn every_build_resolves_the_same_features() {
         // Compare without procedural macros and build scripts too. Their copy of a crate could hide a difference in the
         // other copy.
-        let selections = [&["--package=xtask"][..], &["--workspace", "--no-default-features"]];
+        let selections = [&["--package=xtask"][..], &["--workspace"], &["--workspace", "--no-default-features"]];
         let edges = [
             ("--edges=normal,build,dev", "--edges=no-dev"),
             ("--edges=normal,dev,no-proc-macro", "--edges=normal,no-proc-macro"),
