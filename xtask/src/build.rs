@@ -74,9 +74,7 @@ impl BuildProfile {
                         ("CLIPPY_DRIVER", driver),
                     ]
                 }))
-                .env("EXTRA_CFLAGS", JEMALLOC_TEST_FLAGS)
-                // CI builds once, so it gains nothing from the incremental cache, which makes a first build 15% slower.
-                .envs(std::env::var_os("CI").map(|_| ("CARGO_INCREMENTAL", "0"))),
+                .env("EXTRA_CFLAGS", JEMALLOC_TEST_FLAGS),
             // Pass `--target` explicitly. Otherwise the flag for static linking would also apply to procedural macros,
             // which must be linked dynamically.
             BuildProfile::Optimized | BuildProfile::Release => command
@@ -291,6 +289,20 @@ mod tests {
         assert!(released.iter().any(|line| line.starts_with("quorate-node ")), "{released:?}");
         released.retain(|line| line.contains("test-support") || !in_image.contains(line));
         assert_eq!(released, BTreeSet::new());
+    }
+
+    #[test]
+    fn a_crate_is_compiled_incrementally_from_its_second_compilation_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let plain = format!("rustc --crate-name a -C extra-filename=-1 --out-dir {}", dir.path().display());
+        let compile = || {
+            let mut wrapper = Command::new(cmd::root().join("xtask/clippy-wrapper.sh"));
+            wrapper.env("CLIPPY_DRIVER", "echo").args("rustc --crate-name a -C extra-filename=-1 --out-dir".split(' '));
+            cmd::output(wrapper.arg(dir.path()).args(["-C", "incremental=cache", "-L", "deps"])).unwrap()
+        };
+        assert_eq!(compile(), format!("{plain} -L deps\n"));
+        std::fs::write(dir.path().join("a-1.d"), "").unwrap();
+        assert_eq!(compile(), format!("{plain} -C incremental=cache -L deps\n"));
     }
 
     #[test]
