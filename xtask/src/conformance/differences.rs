@@ -44,6 +44,12 @@ const COMMON: &[KnownDifference] = &[
         reason: "Quorate lists the NOSPACE alarm while the store is full. etcd hides the alarm after a disarm, until the next write fails",
     },
     KnownDifference {
+        cases: &["TestAuthLeaseLeases"],
+        // The line of etcd's test that expects the refusal.
+        symptom: "auth_test.go:688",
+        reason: "etcd refuses to list any lease if the user may not read the keys of one. Quorate omits that lease from the list",
+    },
+    KnownDifference {
         cases: &["TestVerifyHashKVAfterCompactAndDefrag/*"],
         symptom: "Not equal",
         reason: "At the compaction revision, etcd returns a hash that it cached before compacting. Quorate hashes the data that remains after compacting",
