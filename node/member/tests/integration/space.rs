@@ -92,8 +92,9 @@ fn a_leader_that_is_short_of_anything_hands_over_only_if_a_majority_is_not() {
     ];
     for (own, has_majority) in shortages.into_iter().flat_map(|own| [(own, true), (own, false)]) {
         let (mut bench, term, _) = leader_after_deleting(1, 3_000);
-        bench.hear(LEADER, capacity(10_000));
-        bench.hear(OTHER, capacity(if has_majority { 10_000 } else { 3_000 }));
+        // Only `OTHER` has answered this leader, so only `OTHER` can become its successor.
+        bench.hear(OTHER, capacity(10_000));
+        bench.hear(LEADER, capacity(if has_majority { 10_000 } else { 3_000 }));
         bench.step(MemberInput::Space(own));
         let mut output = bench.write(Token(1), "key", 1_000);
         output.add(bench.follow(LEADER, term + 1));

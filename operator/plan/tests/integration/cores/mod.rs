@@ -33,6 +33,10 @@ const OUTAGE_US: u64 = 5_000_000;
 /// before the loss, so the simulation avoids that case.
 const HOLD_AFTER_LOSS_US: u64 = 2_000_000;
 const CONVERGE_US: u64 = 20_000_000;
+/// A voter that stays cut off must be replaced within this time. The spec asks for its replacement after one minute.
+const REPLACED_US: u64 = 120_000_000;
+/// One seed in this many includes [`Story::silent_part`].
+const SILENT_EVERY: u64 = 3;
 
 struct Story {
     cluster: Cluster,
@@ -227,7 +231,7 @@ impl Story {
         for _ in 0..PASSES_MAX {
             let next = self.pass(false)?;
             if next == Decision::Steady && self.late.is_none() {
-                return self.ended();
+                return Ok(());
             }
             self.pass_time(500_000)?;
             let (now, acknowledged) = (self.now(), self.cluster.world.acknowledged());
@@ -243,6 +247,29 @@ impl Story {
             }
         }
         Err(Failure(format!("not settled after {PASSES_MAX} passes; {}", self.cluster.world.describe())))
+    }
+
+    /// Cuts a voter off until the planner has replaced it. Random faults rarely leave a voter silent for that long
+    /// under one leader and one spec.
+    fn silent_part(&mut self) -> Result<(), Failure> {
+        self.cluster.edit(|spec| spec.replicas = spec.replicas.max(3));
+        self.calm_part()?;
+        let voters: Vec<MemberId> = self.cluster.world.config().voters.iter().copied().collect();
+        let (id, until) = (*self.rng.pick(&voters).unwrap(), self.now() + REPLACED_US);
+        self.say(format!("-- {id} is cut off until it is replaced"));
+        self.reach(id, false);
+        self.cut.push((id, until));
+        while self.cluster.world.config().contains(id) {
+            if self.now() > until {
+                return Err(Failure(format!(
+                    "the silent voter {id} is not replaced; {}",
+                    self.cluster.world.describe()
+                )));
+            }
+            self.pass_time(500_000)?;
+            self.pass(true)?;
+        }
+        self.calm_part()
     }
 
     fn ended(&mut self) -> Result<(), Failure> {
@@ -269,9 +296,13 @@ impl Story {
         Err(Failure(format!("members did not converge: {:?}", self.cluster.world.states())))
     }
 
-    fn run(&mut self) -> Result<(), Failure> {
+    fn run(&mut self, has_silent_part: bool) -> Result<(), Failure> {
         self.faulty_part()?;
-        self.calm_part()
+        self.calm_part()?;
+        if has_silent_part {
+            self.silent_part()?;
+        }
+        self.ended()
     }
 }
 
@@ -287,7 +318,7 @@ fn planner_converges_on_real_raft_members_under_random_edits_and_faults() {
     let (mut steps, mut faults) = (std::collections::BTreeMap::new(), 0);
     for seed in start..start + seeds {
         let mut story = Story::new(seed).unwrap();
-        if let Err(Failure(text)) = story.run() {
+        if let Err(Failure(text)) = story.run(seed.is_multiple_of(SILENT_EVERY)) {
             let from = story.trace.len().saturating_sub(number("TRACE", 60) as usize);
             panic!("seed {seed}: {text}\n{}\nagain: START={seed} SEEDS=1", story.trace[from..].join("\n"));
         }
