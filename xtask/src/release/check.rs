@@ -52,6 +52,8 @@ pub fn cargo_install(root: &Path) -> Result<Programs> {
     let words = line.context("install.md has no `cargo install` command")?.split(' ');
     let mut install = cmd::cargo();
     install.arg("install").args(words.map(|word| if word == "URL" { &url } else { word })).arg("--root").arg(root);
+    // Other parts run the optimized programs, and compiling them once more would take over an hour.
+    install.arg("--debug");
     // Use an empty target directory. In a used one, Cargo would install the programs of the commit that it last built
     // from this URL.
     cmd::run(install.current_dir(root).env("CARGO_TARGET_DIR", root.join("target")))?;

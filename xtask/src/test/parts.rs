@@ -124,7 +124,7 @@ pub static PARTS: &[TestPart] = {
         full("client-releases", Code, &[Build, History, Servers, Utilities, Python], |run| {
             clients::released::check_rust_and_run_tests(&run.programs()?)
         }),
-        full("install", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &LATEST_RELEASE, false)),
+        full("install", Code, INSTALL, |_| release::check::on_kind(&optimized()?, &LATEST_RELEASE, true)),
         full("upgrade-0.5", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_5)),
         full("install-0.5", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &RELEASE_0_5, false)),
         full("upgrade-0.4", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_4)),
@@ -133,7 +133,6 @@ pub static PARTS: &[TestPart] = {
         full("install-0.3", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &RELEASE_0_3, false)),
         full("upgrade-0.1", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_1)),
         full("install-0.1", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &RELEASE_0_1, true)),
-        full("install-all", Code, INSTALL, |_| release::check::on_kind(&optimized()?, &LATEST_RELEASE, true)),
         full("cargo-install", Commit, &[Build, History, Go], |_| {
             let root = tempfile::tempdir()?;
             suite::local_suite(&release::check::cargo_install(root.path())?, Some(tools::etcdctl()?))
