@@ -14,7 +14,7 @@ pub async fn prove(cluster: &Cluster, evidence: &Evidence, report: &mut Scenario
     const PROOFS: [&str; 3] = [
         "no_leader_is_disrupted_before_it_handed_over",
         "no_two_members_are_taken_down_at_once",
-        "every_granted_right_is_used",
+        "granted_rights_match_the_used_ones",
     ];
     if cluster.args.audit_log.is_none() {
         PROOFS.into_iter().for_each(|name| report.left_out(name, "needs --audit-log"));
@@ -22,12 +22,7 @@ pub async fn prove(cluster: &Cluster, evidence: &Evidence, report: &mut Scenario
     }
     let handed_over = report.scenario(PROOFS[0], async { hand_overs(cluster, evidence) }).await;
     let one_by_one = report.scenario(PROOFS[1], async { one_by_one(cluster, evidence) }).await;
-    let used = if !cluster.args.selection.is_partial() {
-        report.scenario(PROOFS[2], rights(cluster)).await
-    } else {
-        report.left_out(PROOFS[2], "only some of the scenarios were run");
-        Ok(())
-    };
+    let used = report.scenario(PROOFS[2], rights(cluster)).await;
     handed_over.and(one_by_one).and(used)
 }
 
@@ -106,14 +101,19 @@ async fn rights(cluster: &Cluster) -> Result<String> {
     let roles = roles(cluster).await?;
     let granted = rbac::granted(&roles);
     ensure!(!granted.is_empty(), "no rules are bound to the ServiceAccount {SERVICE_ACCOUNT}");
-    let faults = rbac::faults(&granted, &used, &rbac::EXCUSED);
+    let is_partial = cluster.args.selection.is_partial();
+    let mut faults = rbac::faults(&granted, &used, &rbac::EXCUSED);
+    if !is_partial {
+        faults.extend(rbac::unused(&granted, &used, &rbac::EXCUSED));
+    }
     if !faults.is_empty() {
         bail!("{}", faults.join("; "));
     }
     if let Some(right) = refused.iter().find(|right| !granted.contains(*right)) {
         bail!("the operator was denied a permission: {right:?}");
     }
-    Ok(format!("{} rights granted, all used in {} requests, no wildcard", granted.len(), requests.len()))
+    let usage = if is_partial { "none missing (unused ones are not checked in a partial run)" } else { "all used" };
+    Ok(format!("{} rights granted, no wildcard; in {} requests, {usage}", granted.len(), requests.len()))
 }
 
 /// The Roles and ClusterRoles bound to the operator's ServiceAccount.

@@ -5,8 +5,8 @@
 //! saved. At the end, those logs are compared with the API server's audit log, if available, to check that no leader
 //! was disrupted before it transferred leadership.
 //!
-//! The audit log must also show that the operator never stopped two voters at once and, in a full
-//! run, that it used every permission that it was granted.
+//! The audit log must also show that the operator never stopped two voters at once, that it lacked
+//! no permission and, in a full run, that it used every permission that it was granted.
 //!
 //! Every scenario fails if a writer's puts fail for 15 seconds while a running operator reports the
 //! cluster as writable. Scenarios with a bucket also keep restoring each backup and window that a
@@ -263,7 +263,7 @@ mod tests {
         "deletion_ends",
         "no_leader_is_disrupted_before_it_handed_over",
         "no_two_members_are_taken_down_at_once",
-        "every_granted_right_is_used",
+        "granted_rights_match_the_used_ones",
     ];
 
     #[test]

@@ -64,31 +64,41 @@ pub fn used(requests: &[AuditedRequest]) -> (BTreeMap<Right, usize>, BTreeSet<Ri
     (used, refused)
 }
 
-/// Lists the problems with the operator's permissions: wildcards, unused permissions, missing permissions, and obsolete
-/// entries in `excused`.
+fn shown((group, resource, verb): &Right) -> String {
+    let group = if group.is_empty() { "core" } else { group };
+    format!("{verb} {resource} ({group})")
+}
+
+fn is_wild((group, resource, verb): &Right) -> bool {
+    group == "*" || resource.contains('*') || verb == "*"
+}
+
+/// Lists the permissions that were granted and never used. Only a run of all required scenarios uses every permission.
+pub fn unused(
+    granted: &BTreeSet<Right>,
+    used: &BTreeMap<Right, usize>,
+    excused: &[((&str, &str, &str), &str)],
+) -> Vec<String> {
+    let is_excused =
+        |(group, resource, verb): &Right| excused.iter().any(|((g, r, v), _)| g == group && r == resource && v == verb);
+    let idle = granted.iter().filter(|r| !is_wild(r) && !used.contains_key(*r) && !is_excused(r));
+    idle.map(|r| format!("granted and never used: {}", shown(r))).collect()
+}
+
+/// Lists the problems that any selection of scenarios can show: wildcards, missing permissions, and obsolete entries in
+/// `excused`.
 pub fn faults(
     granted: &BTreeSet<Right>,
     used: &BTreeMap<Right, usize>,
     excused: &[((&str, &str, &str), &str)],
 ) -> Vec<String> {
-    let shown = |(group, resource, verb): &Right| {
-        let group = if group.is_empty() { "core" } else { group };
-        format!("{verb} {resource} ({group})")
-    };
-    let is_excused =
-        |(group, resource, verb): &Right| excused.iter().any(|((g, r, v), _)| g == group && r == resource && v == verb);
-    let is_wild = |(group, resource, verb): &Right| group == "*" || resource.contains('*') || verb == "*";
     let wild = granted.iter().filter(|r| is_wild(r)).map(|r| format!("granted with a wildcard: {}", shown(r)));
-    let idle = granted
-        .iter()
-        .filter(|r| !is_wild(r) && !used.contains_key(*r) && !is_excused(r))
-        .map(|r| format!("granted and never used: {}", shown(r)));
     let missing = used.keys().filter(|r| !granted.contains(*r)).map(|r| format!("used but not granted: {}", shown(r)));
     let needless = excused
         .iter()
         .filter(|((g, r, v), _)| !granted.contains(&((*g).to_owned(), (*r).to_owned(), (*v).to_owned())))
         .map(|((g, r, v), _)| format!("excused but not granted: {v} {r} ({g})"));
-    wild.chain(idle).chain(missing).chain(needless).collect()
+    wild.chain(missing).chain(needless).collect()
 }
 
 #[cfg(test)]
@@ -111,16 +121,13 @@ mod tests {
         let granted = [("", "pods", "get"), ("", "pods", "delete"), ("", "pods", "*"), ("", "nodes", "get")];
         let granted = granted.map(|(g, r, v)| right(g, r, v)).into_iter().collect();
         let used = BTreeMap::from([(right("", "pods", "get"), 3), (right("apps", "deployments", "get"), 1)]);
-        let found = faults(&granted, &used, &[(("", "nodes", "get"), "zones are off")]);
+        let excused = [(("", "nodes", "get"), "zones are off")];
         assert_eq!(
-            found,
-            [
-                "granted with a wildcard: * pods (core)",
-                "granted and never used: delete pods (core)",
-                "used but not granted: get deployments (apps)"
-            ]
+            faults(&granted, &used, &excused),
+            ["granted with a wildcard: * pods (core)", "used but not granted: get deployments (apps)"]
         );
-        let needless = faults(&BTreeSet::new(), &BTreeMap::new(), &[(("", "nodes", "get"), "zones are off")]);
+        assert_eq!(unused(&granted, &used, &excused), ["granted and never used: delete pods (core)"]);
+        let needless = faults(&BTreeSet::new(), &BTreeMap::new(), &excused);
         assert_eq!(needless, ["excused but not granted: get nodes ()"]);
     }
 }
