@@ -272,7 +272,7 @@ impl Story {
         self.calm_part()
     }
 
-    fn ended(&mut self) -> Result<(), Failure> {
+    fn check_matches_spec(&self) -> Result<(), Failure> {
         let Cluster { world, records, volumes, spec, .. } = &self.cluster;
         let wanted = usize::try_from(spec.replicas).unwrap();
         let runs = records.values().filter(|r| r.pod.as_ref().is_some_and(|p| p.image == spec.image)).count();
@@ -283,6 +283,12 @@ impl Story {
         if counts != [wanted; 4] || !config.learners.is_empty() || !owned || !volumes.values().all(stamped) {
             return Err(Failure(format!("{wanted} wanted; voters, records, volumes, pods: {counts:?}; {config:?}")));
         }
+        Ok(())
+    }
+
+    fn ended(&mut self) -> Result<(), Failure> {
+        self.check_matches_spec()?;
+        let wanted = self.cluster.world.config().voters.len();
         self.cluster.world.stop_clients();
         let limit = self.now() + CONVERGE_US;
         while self.now() < limit {
@@ -300,6 +306,7 @@ impl Story {
         self.faulty_part()?;
         self.calm_part()?;
         if has_silent_part {
+            self.check_matches_spec()?;
             self.silent_part()?;
         }
         self.ended()
