@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::types::{Index, Term, Time};
 use quorate_state::{
-    Catalog, ClusterVersion, Command, Feature, Lease, LeaseRemainder, LeaseRemainders, Leases, Overview, REMAINDERS_MAX,
+    ClusterVersion, Command, Feature, Lease, LeaseRemainder, LeaseRemainders, Leases, Overview, REMAINDERS_MAX,
 };
 
 const SECOND_US: u64 = 1_000_000;
@@ -87,10 +87,11 @@ pub struct Lessor {
     followed: Option<(Term, Time)>,
     /// The duration of the previous term, as observed by this member.
     previous_term_us: u64,
-    /// The applied index of the newest state seen, from which `leases` and `catalog` were taken.
+    /// The applied index of the newest state seen, from which the next three fields were taken. The state itself is not
+    /// kept, because it can hold a whole uploaded backup, and nothing replaces it once there are no leases.
     applied: Index,
     leases: Leases,
-    catalog: Catalog,
+    restored_index: Option<Index>,
     version: ClusterVersion,
     advanced_at: Time,
     /// The lease clock, which starts at zero in each term.
@@ -124,7 +125,7 @@ impl Lessor {
         // be treated as revoked.
         if overview.applied_index() > self.applied {
             let is_first = std::mem::replace(&mut self.applied, overview.applied_index()) == 0;
-            self.catalog = overview.catalog().clone();
+            self.restored_index = overview.catalog().restored_index();
             self.version = overview.cluster_version();
             let before = std::mem::replace(&mut self.leases, overview.leases().clone());
             for (id, lease) in overview.leases().changes_since(&before) {
@@ -210,7 +211,8 @@ impl Lessor {
 
     /// Restarts a lease's countdown. Returns `None` if the lease does not exist, is expiring, or predates a restore.
     pub fn renew(&mut self, id: i64) -> Option<Renewal> {
-        let Countdown { lease, noted, .. } = *self.live(id).filter(|live| !self.catalog.is_inherited(live.lease))?;
+        let is_renewable = |live: &&Countdown| self.restored_index.is_none_or(|index| live.lease.granted_at > index);
+        let Countdown { lease, noted, .. } = *self.live(id).filter(is_renewable)?;
         self.stop(id);
         self.start(id, lease, None, false);
         if let Some(countdown) = self.countdowns.get_mut(&id) {

@@ -86,6 +86,8 @@ pub(crate) struct Applier {
     is_checkpointing: bool,
     /// Controls the write rate of the latest checkpoint.
     pace: CheckpointPace,
+    /// Whether the checkpoint before the latest one was cancelled.
+    follows_cancelled: bool,
     /// Whether the latest checkpoint was triggered only because the member was idle.
     is_idle_checkpoint: bool,
     /// A compaction has completed since the last checkpoint.
@@ -135,6 +137,7 @@ impl Applier {
             applied_bytes_min: 0,
             is_checkpointing: false,
             pace: CheckpointPace::default(),
+            follows_cancelled: false,
             is_idle_checkpoint: false,
             has_compacted: false,
             checkpoint_began: Time(0),
@@ -244,7 +247,12 @@ impl Applier {
                     if turn.machine().catalog().site().replaced_histories != replaced_histories {
                         self.shared.journal.lock().timeline = RevisionTimeline::default();
                     }
-                    self.was_restored = true;
+                    (self.was_restored, self.changes) = (true, Vec::new());
+                    // Never cancel two in a row, because repeated restores would then let the log grow without limit.
+                    if self.is_checkpointing && !self.follows_cancelled {
+                        // It holds the replaced keys and the whole upload in memory, and a full checkpoint is due.
+                        self.pace.cancel();
+                    }
                     pending_replies.transactions.push(TransactionNotice::Jumped);
                 }
                 if let Command::ConsistencyCheck { .. } = command {
@@ -367,8 +375,8 @@ impl Applier {
         self.shared.checkpoints.note_durable(index);
         self.changes = Vec::new();
         self.applied_bytes = 0;
-        // Stop throttling any checkpoint that is in progress, because it keeps the replaced state in memory until it
-        // finishes.
+        // The snapshot covers any checkpoint that is in progress, which keeps the replaced state in memory.
+        self.pace.cancel();
         (self.pace, self.is_idle_checkpoint) = (CheckpointPace::default(), false);
         // Sending fails only if there are no subscribers.
         let _ = self.shared.transactions.send(TransactionNotice::Jumped);
@@ -483,7 +491,7 @@ impl Applier {
             pace.share_disk();
         }
         self.is_idle_checkpoint = !is_due(false);
-        self.pace = pace.clone();
+        self.follows_cancelled = std::mem::replace(&mut self.pace, pace.clone()).is_cancelled();
         (self.is_checkpointing, self.checkpoint_began, self.retry_at) = (true, clock::now(), None);
         self.has_compacted = false;
         self.applied_bytes = 0;

@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::Result;
-use quorate_datadir::checkpoints::{Checkpoint, MissingSpace, Snapshots, SpaceLoan};
+use quorate_datadir::checkpoints::{Checkpoint, CheckpointCancelled, MissingSpace, Snapshots, SpaceLoan};
 use quorate_datadir::files::MemberFiles;
 use quorate_member::MemberInput;
 use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan};
@@ -57,6 +57,12 @@ pub(crate) fn run(inputs: &Receiver<Checkpoint>, inbox: &Inbox, apply: &ApplyQue
         };
         progress.set_running(None);
         drop(loan);
+        if written.as_ref().is_err_and(anyhow::Error::is::<CheckpointCancelled>) {
+            // The state has been replaced, so no later checkpoint needs these changes.
+            has_rewrite_failed = false;
+            apply.send(ApplyInput::CheckpointDone { has_failed: false });
+            continue;
+        }
         let has_failed = written.is_err();
         has_rewrite_failed = has_failed && needs_rewrite(&shared.files);
         progress.is_failure_of_disk.store(written.as_ref().is_err_and(|error| !is_shortage(error)), Ordering::Relaxed);
@@ -120,6 +126,7 @@ fn await_log_and_space(
     let (plan, bytes) = loop {
         let costs = CheckpointCosts { log_bytes: progress.backlog().up_to(index).disk, ..costs };
         match snapshots.plan(loan, |volume| costs.plan(volume, &progress.sizing_of_rewrites(shared.memory.sizing()))) {
+            _ if pace.is_cancelled() => return Err(CheckpointCancelled.into()),
             CheckpointPlan::NoSpace(bytes) => return Err(MissingSpace(bytes).into()),
             _ if shared.is_ending() || shared.files.is_gone() => return Ok(None),
             _ if shared.status.load().raft.durable < index => {}

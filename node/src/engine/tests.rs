@@ -9,7 +9,7 @@ use quorate_datadir::checkpoints::Checkpoint;
 use quorate_member::encode_proposal;
 use quorate_raft::types::{Entry, MemberId, MemberInfo, Membership, Payload, Recovered, SnapshotMeta, Time, Token};
 use quorate_raft::{Node, Settings};
-use quorate_state::{ClusterVersion, Command, Machine, Put, StateReader, StateWriter};
+use quorate_state::{ClusterVersion, Command, Machine, Put, RestoreCommand, RestorePlan, StateReader, StateWriter};
 
 use super::apply::{Applier, ApplyWorker};
 use super::shared::Shared;
@@ -70,6 +70,27 @@ impl ApplyBench {
         self.worker.work(WorkerThread::Own);
     }
 
+    /// Restores a backup of the current state.
+    fn restore(&mut self) {
+        let (view, upload) = (self.state.view(), self.last_index.cast_signed());
+        let plan = RestorePlan { source: view.image_source(), ..RestorePlan::default() };
+        for command in [
+            Command::LeaseGrant { id: upload, ttl: 60 },
+            Command::Restore(RestoreCommand::Stage { upload, number: 0, part: view.image(1).encode() }),
+            Command::Restore(RestoreCommand::Install { upload, parts: 1, keys: 0, plan }),
+        ] {
+            self.commit(1, &command, WorkerThread::Own);
+        }
+        assert!(self.state.overview().catalog().has_installed(upload));
+    }
+
+    /// Ends the running checkpoint, and returns the next one.
+    fn next_checkpoint(&mut self) -> Checkpoint {
+        self.queue.send(ApplyInput::CheckpointDone { has_failed: false });
+        self.worker.work(WorkerThread::Own);
+        self.checkpoints.try_recv().unwrap()
+    }
+
     fn unapplied(&self) -> u64 {
         self.last_index - self.state.overview().applied_index()
     }
@@ -97,6 +118,21 @@ fn an_idle_checkpoint_is_throttled_by_a_few_writes_but_not_by_a_new_burst() {
         bench.commit(if is_burst { bench.burst } else { 1 }, &put(LARGE_BYTES), WorkerThread::Own);
         assert_eq!(pace.take_pause().is_none(), is_burst);
         assert_eq!(pace.take_pause(), None, "each request causes one pause");
+    }
+}
+
+#[test]
+fn a_restore_cancels_the_running_checkpoint_but_never_two_in_a_row() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut bench = ApplyBench::new(dir.path(), 1);
+    bench.commit(1, &Command::ClusterVersion(ClusterVersion::V0_5), WorkerThread::Own);
+    let mut running = bench.checkpoints.try_recv().unwrap();
+    for is_cancelled in [true, false, true] {
+        bench.restore();
+        assert_eq!(running.pace.is_cancelled(), is_cancelled);
+        running = bench.next_checkpoint();
+        assert_eq!((running.since, running.meta.index), (None, bench.last_index));
+        assert!(!running.pace.is_cancelled());
     }
 }
 

@@ -101,7 +101,10 @@ pub(crate) async fn run_automatic(handle: Handle, retention: Retention) {
         // Compacting to revision 1 would free nothing.
         let upto =
             compactor.sample(Instant::now(), view.revision()).filter(|upto| *upto > view.compact_revision().max(1));
-        if let Some(revision) = upto.filter(|_| leads(&handle) && view.catalog().site().is_primary()) {
+        let upto = upto.filter(|_| leads(&handle) && view.catalog().site().is_primary());
+        // The wait takes minutes, and the state can hold a whole uploaded backup.
+        drop(view);
+        if let Some(revision) = upto {
             match handle.propose(&Command::Compact { revision }).await {
                 Ok(_) => tracing::info!(revision, "automatic compaction succeeded"),
                 Err(error) => tracing::warn!(revision, "automatic compaction failed and will be retried: {error}"),

@@ -3,6 +3,10 @@
 use crate::common::{Cluster, Member, http, until};
 use futures::future::join_all;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::quorate::v1::StageRequest;
+use quorate_proto::quorate::v1::restore_client::RestoreClient;
 use tonic::Code;
 
 const MIB: i64 = 1 << 20;
@@ -23,6 +27,10 @@ async fn compact(member: &Member, revision: i64) {
 fn metric(member: &Member, series: &str) -> Option<i64> {
     let (_, page) = http(member.admin_address(), "/metrics")?;
     page.lines().find_map(|line| line.strip_prefix(series))?.trim().parse().ok()
+}
+
+fn allocated(member: &Member) -> Option<i64> {
+    metric(member, "quorate_allocator_bytes{kind=\"allocated\"} ")
 }
 
 fn resident(member: &Member) -> Option<i64> {
@@ -131,7 +139,6 @@ async fn automatic_compaction_removes_history_after_the_retention_period() {
 #[ignore = "slow: `cargo xtask test slow`"]
 async fn a_restart_neither_reads_whole_log_files_nor_keeps_the_replayed_entries() {
     let mut cluster = Cluster::start(1, &["--log-segment-bytes=160MiB", "--snapshot-catchup-entries=1"]);
-    let allocated = |member: &Member| metric(member, "quorate_allocator_bytes{kind=\"allocated\"} ");
     cluster.members[0].put_surely("large", "").await;
     let empty_bytes = until("the member reports its memory", || async { allocated(&cluster.members[0]) }).await;
     for _ in 0..14 {
@@ -147,6 +154,35 @@ async fn a_restart_neither_reads_whole_log_files_nor_keeps_the_replayed_entries(
     compact(member, member.put("large", "").await.expect("writes")).await;
     until("the entries are freed", || async { allocated(member).filter(|bytes| *bytes < empty_bytes + 10 * MIB) })
         .await;
+}
+
+#[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
+async fn an_uploaded_backup_leaves_the_memory_when_its_lease_ends() {
+    const UPLOAD: i64 = 7;
+    const PARTS: u64 = 20;
+    let flags = ["--snapshot-count=1", "--snapshot-catchup-entries=1", "--auto-compaction-retention=1h"];
+    let mut cluster = Cluster::start(1, &flags);
+    let stage = async |member: &Member, number: u64| {
+        let keys = vec![KeyValue { key: "k".into(), value: vec![0; 1_000_000].into(), ..Default::default() }];
+        let request = StageRequest { upload: UPLOAD, number, keys, grant_ttl: 600, ..Default::default() };
+        let client = RestoreClient::new(member.client_channel());
+        until("the part is accepted", || async { client.clone().stage(request.clone()).await.ok() }).await;
+    };
+    cluster.members[0].put_surely("a", "b").await;
+    let empty_bytes = until("the member reports its memory", || async { allocated(&cluster.members[0]) }).await;
+    for number in 0..PARTS {
+        stage(&cluster.members[0], number).await;
+    }
+    // Periodic tasks read the state when the member starts, so the restart makes each of them see the upload.
+    cluster.run(0, "new");
+    let member = &cluster.members[0];
+    stage(member, PARTS).await;
+    assert!(allocated(member).expect("the metric is exported") > empty_bytes + 15 * MIB);
+
+    let mut leases = LeaseClient::new(member.client_channel());
+    leases.lease_revoke(pb::LeaseRevokeRequest { id: UPLOAD }).await.expect("revokes");
+    until("the upload is freed", || async { allocated(member).filter(|bytes| *bytes < empty_bytes + 10 * MIB) }).await;
 }
 
 #[tokio::test]

@@ -44,7 +44,7 @@ use files::FlushingFile;
 pub use incoming::{IncomingSnapshot, PushError, Staged};
 use load::{Claimed, Newest, ReadRetries};
 pub use load::{NoMemoryToLoad, RunReader, Unreadable, is_undecodable};
-pub use pace::CheckpointPace;
+pub use pace::{CheckpointCancelled, CheckpointPace};
 use rebase::Increment;
 pub use space::{MissingSpace, SpaceLoan};
 
@@ -436,7 +436,8 @@ impl Snapshots {
         self.ensure_root()?;
         remove_dir(&temporary)?;
         temporary.create_dir().with_context(|| format!("cannot create {}", temporary.display()))?;
-        let chunks = view.snapshot_chunks(&encode_meta(&meta));
+        let (chunks, state_bytes) = (view.snapshot_chunks(&encode_meta(&meta)), view.size_bytes());
+        drop(view);
         let part = temporary.join("whole.tmp");
         let run = self.write_run(&part, RunKind::Whole, meta.index, chunks, &pace).inspect_err(|_| {
             let _ = remove_dir(&temporary);
@@ -444,10 +445,10 @@ impl Snapshots {
         crash_point()?;
         durable_file::rename_durably(&part, &temporary.join(run.name())).context("cannot rename a checkpoint")?;
         if self.newest().is_some_and(|chain| chain.is_damaged && chain.meta.index == meta.index) {
-            let chain = Chain::new(self.chain_dir(meta.index), meta, vec![run], view.size_bytes());
+            let chain = Chain::new(self.chain_dir(meta.index), meta, vec![run], state_bytes);
             return self.replace_damaged(&temporary, chain);
         }
-        self.put_in_place(&temporary, meta, vec![run], view.size_bytes())
+        self.put_in_place(&temporary, meta, vec![run], state_bytes)
     }
 
     /// Replaces the current chain with the durable chain in `from`. Returns false if the current chain is at least as
@@ -487,8 +488,13 @@ impl Snapshots {
         let mut file = FlushingFile::new(file);
         let mut chunks = chunks.of_bytes(self.chunk_bytes);
         let mut bytes = 0;
-        for chunk in &mut chunks {
+        while let Some(chunk) = chunks.next() {
             crash_point()?;
+            if pace.is_cancelled() {
+                drop((chunks, file));
+                files::remove_gradually(std::slice::from_ref(path));
+                bail!(CheckpointCancelled);
+            }
             file.append(&chunk, pace.take_flush_bytes())?;
             bytes += chunk.len() as u64;
             pace.add_written(chunk.len() as u64);
@@ -496,8 +502,10 @@ impl Snapshots {
                 path.volume().pause(pause);
             }
         }
-        file.sync_all()?;
         let RunPosition { sequence, crc, .. } = chunks.place();
+        // The flush can take seconds, during which the state may be replaced.
+        drop(chunks);
+        file.sync_all()?;
         Ok(RunFile { kind, end: RunEnd { index, crc }, chunks: sequence, bytes })
     }
 }

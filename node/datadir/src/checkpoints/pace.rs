@@ -1,4 +1,4 @@
-//! Throttles a checkpoint so that it competes less with writes for the disk and CPU.
+//! Throttles a checkpoint so that it competes less with writes for the disk and CPU, or cancels it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -15,14 +15,19 @@ const SHARED_FLUSH_BYTES: usize = 256 << 10;
 /// The number of chunks that are written with small flushes after each call of [`CheckpointPace::share_disk`].
 const SHARED_CHUNKS: u32 = 16;
 
-/// Throttling requests for a checkpoint, shared by the thread that requested the checkpoint and the thread that writes
-/// it.
+/// The error of a checkpoint that has stopped after [`CheckpointPace::cancel`]. The previous checkpoint stays current.
+#[derive(Debug, thiserror::Error)]
+#[error("the checkpoint was cancelled")]
+pub struct CheckpointCancelled;
+
+/// Requests to a running checkpoint, shared by the thread that requested the checkpoint and the thread that writes it.
 #[derive(Clone, Default, Debug)]
 pub struct CheckpointPace(Arc<PaceRequests>);
 
 #[derive(Default, Debug)]
 struct PaceRequests {
     pause: AtomicBool,
+    is_cancelled: AtomicBool,
     /// The number of further chunks to write with small flushes.
     shared_chunks: AtomicU32,
     written_bytes: AtomicU64,
@@ -36,6 +41,15 @@ impl CheckpointPace {
 
     pub(super) fn add_written(&self, bytes: u64) {
         self.0.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Stops the checkpoint before its next chunk, which releases the state that it holds in memory.
+    pub fn cancel(&self) {
+        self.0.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_cancelled(&self) -> bool {
+        self.0.is_cancelled.load(Ordering::Relaxed)
     }
 
     /// Requests one pause in writing the checkpoint. Writing returns to full speed when the requests stop.

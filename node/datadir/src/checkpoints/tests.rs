@@ -493,6 +493,24 @@ fn a_checkpoint_uses_small_flushes_only_temporarily_after_a_request_to_share_the
 }
 
 #[test]
+fn a_cancelled_checkpoint_leaves_no_file_and_keeps_the_previous_one() {
+    for is_full in [false, true] {
+        let mut member = small_member(5);
+        let chain = member.snapshots.newest().expect("a checkpoint");
+        let root = member.dir.path().join("snap");
+        let files = || (entries(&chain.dir), entries(&root));
+        let before = files();
+        member.put("key/000", "changed");
+        let checkpoint = member.next_checkpoint();
+        checkpoint.pace.cancel();
+        let since = checkpoint.since.filter(|_| !is_full);
+        let error = member.snapshots.write(Checkpoint { since, ..checkpoint }).expect_err("it was cancelled");
+        assert!(error.is::<CheckpointCancelled>(), "{error:#}");
+        assert_eq!((member.snapshots.newest().as_ref(), files()), (Some(&chain), before));
+    }
+}
+
+#[test]
 fn a_received_snapshot_shares_unchanged_versions_with_the_current_state() {
     let mut from = small_member(5);
     let to = small_member(5);

@@ -45,7 +45,12 @@ impl Catalog {
     /// Whether the lease was granted before the latest restore. Such a lease lasts until it expires but cannot be
     /// renewed, because its owner may rely on a lock or a write that the restore lost.
     pub fn is_inherited(&self, lease: Lease) -> bool {
-        self.history_number(RESTORED_INDEX).is_some_and(|index| lease.granted_at <= index)
+        self.restored_index().is_some_and(|index| lease.granted_at <= index)
+    }
+
+    /// The log index of the latest restore. Leases that were granted up to this index are inherited.
+    pub fn restored_index(&self) -> Option<u64> {
+        self.history_number(RESTORED_INDEX)
     }
 
     /// Whether a revision was created before the latest restore. A lock key from such a revision no longer grants the
