@@ -14,5 +14,6 @@ pub mod memory;
 pub(crate) mod notify;
 pub(crate) mod opaque;
 pub(crate) mod port;
+pub(crate) mod repeated_warnings;
 pub(crate) mod tasks;
 pub(crate) mod threads;

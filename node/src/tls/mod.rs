@@ -13,7 +13,6 @@ mod files;
 mod listener;
 mod participants;
 mod protocols;
-mod rejections;
 mod revocation;
 mod roles;
 mod self_check;
@@ -37,6 +36,7 @@ use rustls::pki_types::{ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use crate::system::repeated_warnings::RepeatedWarnings;
 pub(crate) use accept::{AcceptGate, AcceptedConnections, incoming, is_silence};
 pub use args::TlsArgs;
 use automatic::SelfSigner;
@@ -47,7 +47,6 @@ pub use listener::Listener;
 pub(crate) use participants::{CallRights, Participants, check_participant};
 use protocols::TlsProtocols;
 pub use protocols::Version;
-use rejections::RejectionWarnings;
 use revocation::RevocationList;
 pub use roles::{Facts, Role, Rule, Wrong};
 pub use self_check::CertificateFacts;
@@ -99,7 +98,7 @@ pub struct ListenerGroup {
     pub reload_failures: AtomicU64,
     /// The number of connections rejected during the handshake.
     pub refused: AtomicU64,
-    rejection_warnings: Mutex<RejectionWarnings>,
+    rejection_warnings: Mutex<RepeatedWarnings>,
     self_check: Mutex<SelfCheck>,
     self_signer: Option<SelfSigner>,
 }

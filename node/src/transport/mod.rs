@@ -407,7 +407,9 @@ impl Peers {
         let local = self.local.clone();
         let sending = self.runtime.spawn(async move {
             let (index, result) = snapshots::send(&local, to, term).await;
-            if let Err(error) = &result {
+            if let Err(error) = &result
+                && snapshots::is_new_failure(&format!("send to {to}"), error)
+            {
                 tracing::warn!(%to, index, "snapshot not delivered: {error:#}");
             }
             local.inbox.post(MemberInput::SnapshotSent { to, index, ok: result.is_ok() });

@@ -8,8 +8,8 @@
 use std::future::Future;
 use std::ops::ControlFlow;
 use std::pin::pin;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, LazyLock, Mutex};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use quorate_datadir::checkpoints::{
 };
 use quorate_datadir::versions::why_undecodable;
 use quorate_log::DiskPath;
+use quorate_process::locked;
 use quorate_raft::types::{Index, MemberId, Term};
 use quorate_state::snapshot;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -31,6 +32,7 @@ use super::{Local, NO_SNAPSHOT};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
 use crate::system::memory;
+use crate::system::repeated_warnings::RepeatedWarnings;
 
 /// A transfer fails after this long without progress.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,6 +46,13 @@ const ASKED_MAX: u32 = 3;
 
 async fn timely<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::time::timeout(TIMEOUT, work).await.with_context(|| format!("{what} within {} s", TIMEOUT.as_secs()))?
+}
+
+/// Whether a failed step of a transfer should be logged. The leader offers a snapshot several times a second to a
+/// member that cannot store it, for as long as that lasts.
+pub(super) fn is_new_failure(step: &str, error: &anyhow::Error) -> bool {
+    static LOGGED: LazyLock<Mutex<RepeatedWarnings>> = LazyLock::new(Mutex::default);
+    locked(&LOGGED).is_due(step, &format!("{error:#}"), Instant::now())
 }
 
 // ---- sending ---------------------------------------------------------------------------------------------------
@@ -73,7 +82,9 @@ pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index
         if fruitless >= STALLED_ATTEMPTS_MAX {
             return (index, Err(error));
         }
-        tracing::info!(%to, index, held, "resuming an interrupted snapshot transfer: {error:#}");
+        if is_new_failure(&format!("resume for {to}"), &error) {
+            tracing::info!(%to, index, held, "resuming an interrupted snapshot transfer: {error:#}");
+        }
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -226,7 +237,8 @@ pub(super) async fn receive(
 
 /// Logs why this member cannot store a snapshot, because the sender sees only a closed connection.
 fn not_stored(error: anyhow::Error) -> anyhow::Error {
-    if error.root_cause().is::<std::io::Error>() || error.is::<MissingSpace>() {
+    let is_local = error.root_cause().is::<std::io::Error>() || error.is::<MissingSpace>();
+    if is_local && is_new_failure("store", &error) {
         tracing::error!("cannot store a received snapshot: {error:#}");
     }
     error

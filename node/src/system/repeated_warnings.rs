@@ -1,4 +1,4 @@
-//! Decides which rejected connections are logged as warnings. A rejected peer or client retries several times a second.
+//! Decides which failures of a connection are logged. A peer or client retries several times a second.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -6,20 +6,20 @@ use std::time::{Duration, Instant};
 
 const WARNINGS_MAX: u32 = 20;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// A rejection is new again once it has not occurred for this long.
+/// A failure is new again once it has not occurred for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 const REMEMBERED_MAX: usize = 1024;
 
 #[derive(Default)]
-pub(super) struct RejectionWarnings {
-    /// When each logged rejection last occurred, by the hash of its host and cause.
+pub(crate) struct RepeatedWarnings {
+    /// When each logged failure last occurred, by the hash of its host and cause.
     logged: HashMap<u64, Instant>,
     interval_start: Option<Instant>,
     in_interval: u32,
 }
 
-impl RejectionWarnings {
-    pub(super) fn is_due(&mut self, address: &str, why: &str, now: Instant) -> bool {
+impl RepeatedWarnings {
+    pub(crate) fn is_due(&mut self, address: &str, why: &str, now: Instant) -> bool {
         if self.interval_start.is_none_or(|start| now - start >= WARNING_INTERVAL) {
             (self.interval_start, self.in_interval) = (Some(now), 0);
             self.logged.retain(|_, at| now - *at < FORGET_AFTER);
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn each_host_and_cause_is_a_warning_once() {
-        let (mut warnings, start) = (RejectionWarnings::default(), Instant::now());
+        let (mut warnings, start) = (RepeatedWarnings::default(), Instant::now());
         let mut is_due =
             |address: &str, why: &str, seconds| warnings.is_due(address, why, start + Duration::from_secs(seconds));
         assert_eq!((0..900).filter(|n| is_due(&format!("a:{n}"), &format!("expired {n} s ago"), *n)).count(), 1);
