@@ -14,6 +14,8 @@ for argument; do
   if [[ "$previous $argument" == "-C incremental="* ]]; then unset 'plain[-1]'; else plain+=("$argument"); fi
   previous=$argument
 done
+# Without the cache, an optimized crate takes a quarter less CPU time as one codegen unit.
+if [[ " $* " == *" -C opt-level=2 "* ]]; then plain+=(-C codegen-units=1); fi
 [[ -e $dir/$crate$suffix.d ]] || set -- "${plain[@]}"
 
 # Cargo compiles tests and benchmarks at the optimization level of their library. For the targets below, that takes far

@@ -294,13 +294,14 @@ mod tests {
     #[test]
     fn a_crate_is_compiled_incrementally_from_its_second_compilation_on() {
         let dir = tempfile::tempdir().unwrap();
-        let plain = format!("rustc --crate-name a -C extra-filename=-1 --out-dir {}", dir.path().display());
+        let flags = "rustc --crate-name a -C opt-level=2 -C extra-filename=-1 --out-dir";
+        let plain = format!("{flags} {}", dir.path().display());
         let compile = || {
             let mut wrapper = Command::new(cmd::root().join("xtask/clippy-wrapper.sh"));
-            wrapper.env("CLIPPY_DRIVER", "echo").args("rustc --crate-name a -C extra-filename=-1 --out-dir".split(' '));
+            wrapper.env("CLIPPY_DRIVER", "echo").args(flags.split(' '));
             cmd::output(wrapper.arg(dir.path()).args(["-C", "incremental=cache", "-L", "deps"])).unwrap()
         };
-        assert_eq!(compile(), format!("{plain} -L deps\n"));
+        assert_eq!(compile(), format!("{plain} -L deps -C codegen-units=1\n"));
         std::fs::write(dir.path().join("a-1.d"), "").unwrap();
         assert_eq!(compile(), format!("{plain} -C incremental=cache -L deps\n"));
     }
