@@ -175,7 +175,7 @@ pub fn limits_suite(programs: &Programs) -> Result<()> {
 /// Runs the short form of the soak.
 pub fn soak_suite(programs: &Programs) -> Result<()> {
     let mut command = Command::new(programs.e2e());
-    command.args(["soak", "--minutes=25", "--manifest"]).arg(cmd::root().join("examples/orders.yaml"));
+    command.args(["soak", "--minutes=15", "--manifest"]).arg(cmd::root().join("examples/orders.yaml"));
     cmd::run(command.env("QUORATE_PROGRAMS", &programs.dir))
 }
 

@@ -35,8 +35,8 @@ const PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Args, Debug)]
 pub struct SoakArgs {
-    /// How long the soak runs, including its warm-up
-    #[arg(long, default_value = "140")]
+    /// How long the soak measures. A warm-up of at least 8 minutes comes first, and takes longer on a slow machine
+    #[arg(long, default_value = "125", value_parser = clap::value_parser!(u64).range(5..))]
     minutes: u64,
     /// The manifest that the operator runs
     #[arg(long)]
@@ -86,7 +86,7 @@ impl SoakProcess {
     }
 
     fn judge(&self) -> Result<String> {
-        ensure!(self.memory_mib.len() >= 9, "the warm-up left too little time: raise --minutes");
+        ensure!(self.memory_mib.len() >= 9, "the rounds were too slow for nine samples: raise --minutes");
         let growth::Trend { per_hour, margin } = growth::trend(&self.memory_mib);
         let range =
             |counts: &[usize]| format!("{}-{}", counts.iter().min().unwrap_or(&0), counts.iter().max().unwrap_or(&0));
@@ -206,9 +206,9 @@ impl SoakRig {
     }
 
     async fn soak(&mut self, args: &SoakArgs) -> Result<String> {
-        let (config, started) = (self.start(&args.manifest).await?, Instant::now());
-        let (mut rounds, mut failed) = (0, 0);
-        while started.elapsed() < Duration::from_secs(args.minutes * 60) {
+        let config = self.start(&args.manifest).await?;
+        let (mut rounds, mut failed, mut measured_since) = (0, 0, None::<Instant>);
+        while measured_since.is_none_or(|since| since.elapsed() < Duration::from_secs(args.minutes * 60)) {
             for _ in 0..ROUNDS_PER_SAMPLE {
                 let pace = tokio::time::sleep(if rounds < WARM_UP_ROUNDS { Duration::ZERO } else { ROUND_EVERY });
                 rounds += 1;
@@ -218,9 +218,11 @@ impl SoakRig {
                 }
                 pace.await;
             }
+            // A failed round can take a timeout, so a warm-up on a broken cluster could last for hours.
+            ensure!(failed * 100 <= rounds.max(WARM_UP_ROUNDS + SETTLING_ROUNDS), "{failed} of {rounds} rounds failed");
             if rounds >= WARM_UP_ROUNDS + SETTLING_ROUNDS {
                 tokio::time::sleep(PAUSE).await;
-                let hours = started.elapsed().as_secs_f64() / 3600.0;
+                let hours = measured_since.get_or_insert_with(Instant::now).elapsed().as_secs_f64() / 3600.0;
                 self.subjects.iter_mut().try_for_each(|one| one.sample(hours).with_context(|| one.name.clone()))?;
                 let latest = self.subjects.iter().filter_map(SoakProcess::last_sample);
                 eprintln!("    {hours:.3} h, MiB/descriptors/files:{}", latest.collect::<String>());
@@ -229,10 +231,7 @@ impl SoakRig {
         let (primary, replica) =
             (admin_status(&self.members[0].admin_url).await?, admin_status(&self.members[3].admin_url).await?);
         let lag_ms = replica.replica.and_then(|replica| replica.lag_ms).context("the replica does not follow")?;
-        ensure!(
-            failed * 100 <= rounds && lag_ms < 60_000,
-            "{failed} of {rounds} rounds failed, and the replica lags by {lag_ms} ms"
-        );
+        ensure!(lag_ms < 60_000, "the replica lags by {lag_ms} ms");
         Ok(format!("{rounds} rounds, of which {failed} failed; {} log entries", primary.applied_index))
     }
 }
