@@ -1,7 +1,7 @@
 //! Tests the diagnosis that members keep current for their metrics and logs.
 #![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
-use std::process::Command;
+use std::process::{Command, Output};
 
 use quorate_testbed::faults::{LinkCut, PeerRelays, ShiftedClock};
 use quorate_testbed::{ManualExample, Testbed, TestbedMember, program, wait_for};
@@ -20,13 +20,14 @@ fn warnings(member: &TestbedMember, text: &str) -> usize {
     member.log().lines().filter(|line| line.contains("WARN") && line.contains(text)).count()
 }
 
-/// Repeats a command of `quoratectl` until it succeeds, and returns its output.
-fn ctl(member: &TestbedMember, words: &str) -> String {
-    wait_for(words, || {
-        let mut command = Command::new(program("quoratectl"));
-        let output = command.args(["--endpoints", &member.client_url]).args(words.split(' ')).output().unwrap();
-        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
-    })
+fn ctl_once(member: &TestbedMember, words: &str) -> Output {
+    let mut command = Command::new(program("quoratectl"));
+    command.args(["--endpoints", &member.client_url]).args(words.split(' ')).output().unwrap()
+}
+
+/// Repeats a command of `quoratectl` until it succeeds.
+fn ctl(member: &TestbedMember, words: &str) {
+    wait_for(words, || ctl_once(member, words).status.success().then_some(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,22 +68,23 @@ async fn every_member_reports_a_broken_link_and_a_wrong_clock_once() {
 #[test]
 #[ignore = "slow: `cargo xtask test slow`"]
 fn a_replacement_at_the_same_address_is_a_notice_and_logs_no_warning() {
-    let mut cluster = Testbed::start(3, &[]);
-    let [first, _, third] = &mut cluster.members[..] else { unreachable!() };
+    let mut cluster = Testbed::start(4, &[]);
+    let [first, second, third, outdated] = &mut cluster.members[..] else { unreachable!() };
+    // Only a member that has not learned of the removal keeps calling the former member.
+    outdated.kill();
+    ctl(first, "member remove m2");
+    third.kill();
+    std::fs::remove_dir_all(&third.data_dir).unwrap();
+    std::fs::remove_file(&third.log).unwrap();
+    ctl(first, &format!("member add m2 --learner --peer-urls {}", third.peer_url));
+    let status = || String::from_utf8(ctl_once(first, "status --cluster").stdout).unwrap();
+    wait_for("the notice", || status().contains("NOTICE MemberJoining").then_some(()));
     third.flags.push("--initial-cluster-state=existing".to_owned());
-    let mut is_notice_seen = false;
-    // Members call a removed member only for a few seconds, and its replacement may take longer to start.
-    wait_for("a call for the former member", || {
-        ctl(first, "member remove m2");
-        third.kill();
-        std::fs::remove_dir_all(&third.data_dir).unwrap();
-        std::fs::remove_file(&third.log).unwrap();
-        ctl(first, &format!("member add m2 --learner --peer-urls {}", third.peer_url));
-        is_notice_seen = is_notice_seen || ctl(first, "status --cluster").contains("NOTICE MemberJoining");
-        assert!(is_notice_seen);
-        third.start();
-        ctl(third, "status --cluster");
-        third.log().contains("refused a peer").then_some(())
-    });
+    third.start();
+    wait_for("the replacement to join", || third.log().contains("ready to serve client requests").then_some(()));
+    first.kill();
+    second.kill();
+    outdated.start();
+    wait_for("a call for the former member", || third.log().contains("refused a peer").then_some(()));
     assert_eq!(warnings(third, "refused a peer"), 0, "{}", third.log());
 }
