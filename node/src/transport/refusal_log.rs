@@ -24,7 +24,7 @@ impl RefusalLog {
             *at = Instant::now();
         } else if recent.len() < REMEMBERED_MAX {
             recent.push_back((Instant::now(), member, refused.clone()));
-            // Members call a replaced peer for another minute. If that peer is still a member, they report the refusal.
+            // Members call a replaced peer until they learn of its removal. If it is still a member, they report this.
             if caller.cluster_id == own.cluster_id && ![0, own.member.0].contains(&caller.to.0) && !refused.halts {
                 tracing::info!(%member, "refused a peer: {}", refused.why);
             } else {

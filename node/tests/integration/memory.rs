@@ -5,8 +5,9 @@ use futures::future::join_all;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::mvccpb::KeyValue;
-use quorate_proto::quorate::v1::StageRequest;
 use quorate_proto::quorate::v1::restore_client::RestoreClient;
+use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
+use quorate_proto::quorate::v1::{StageRequest, WatchTransactionsRequest};
 use tonic::Code;
 
 const MIB: i64 = 1 << 20;
@@ -179,6 +180,8 @@ async fn an_uploaded_backup_leaves_the_memory_when_its_lease_ends() {
     let member = &cluster.members[0];
     stage(member, PARTS).await;
     assert!(allocated(member).expect("the metric is exported") > empty_bytes + 15 * MIB);
+    let mut transactions = TransactionsClient::new(member.client_channel());
+    let _open_watch = transactions.watch(WatchTransactionsRequest::default()).await.expect("watches");
 
     let mut leases = LeaseClient::new(member.client_channel());
     leases.lease_revoke(pb::LeaseRevokeRequest { id: UPLOAD }).await.expect("revokes");

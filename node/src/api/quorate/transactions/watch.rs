@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::Stream;
 use quorate_commit::{TransactionId, TransactionRecord, TransactionState};
 use quorate_proto::quorate::v1 as pb;
-use quorate_state::Overview;
+use quorate_state::{Catalog, Overview};
 use tokio::sync::broadcast::{self, error::RecvError};
 use tonic::Status;
 
@@ -25,11 +25,12 @@ pub(crate) struct TransactionWatch {
     /// The number of the watched transaction, or `None` for all.
     wanted: Option<u64>,
     notices: broadcast::Receiver<TransactionNotice>,
-    /// The state that the watch began with.
-    overview: Arc<Overview>,
-    /// The transaction number at which the initial listing continues, or `None` once all initial records have been
-    /// sent.
-    next: Option<u64>,
+    /// The applied index and the incarnation of the state that the watch began with.
+    began_at: u64,
+    incarnation: u64,
+    /// That state, and the transaction number at which its listing continues. The state is released after the listing,
+    /// because it can hold a whole uploaded backup.
+    listing: Option<(Arc<Overview>, u64)>,
     is_over: bool,
 }
 
@@ -47,7 +48,15 @@ impl TransactionWatch {
             api.authorize(&overview, |rights| rights.root()).await?;
         }
         let wanted = wanted.map(|id| api.record(&overview, id).map(|_| id.number)).transpose()?;
-        let watch = TransactionWatch { api: api.clone(), wanted, notices, overview, next: Some(0), is_over: false };
+        let watch = TransactionWatch {
+            api: api.clone(),
+            wanted,
+            notices,
+            began_at: overview.applied_index(),
+            incarnation: overview.catalog().incarnation(),
+            listing: Some((overview, 0)),
+            is_over: false,
+        };
         Ok(Box::pin(futures::stream::unfold(watch, |mut watch| async move {
             let next = watch.next().await?;
             Some((next, watch))
@@ -58,17 +67,17 @@ impl TransactionWatch {
         if self.is_over {
             return None;
         }
-        if let Some((number, record)) = self.next_initial() {
-            return Some(self.report_state(number, record));
+        if let Some(state) = self.next_initial() {
+            return Some(state);
         }
         loop {
             let notices = self.notices.recv().await;
             let latest = self.api.handle().overview();
             let (reason, why) = match notices {
-                _ if latest.catalog().incarnation() != self.overview.catalog().incarnation() => {
+                _ if latest.catalog().incarnation() != self.incarnation => {
                     ("RESTORED", "the cluster was restored".to_owned())
                 }
-                Ok(TransactionNotice::Changed { at, .. }) if at <= self.overview.applied_index() => continue,
+                Ok(TransactionNotice::Changed { at, .. }) if at <= self.began_at => continue,
                 Ok(TransactionNotice::Changed { number, .. }) if self.wanted.is_some_and(|wanted| wanted != number) => {
                     continue;
                 }
@@ -77,7 +86,7 @@ impl TransactionWatch {
                     // Skip a transaction whose record was evicted. A watcher that keeps up has already seen the
                     // transaction's final state.
                     let Some(record) = record else { continue };
-                    return Some(self.report_state(number, as_of(record, state)));
+                    return Some(self.report_state(latest.catalog(), number, &as_of(record, state)));
                 }
                 Ok(TransactionNotice::Jumped) => (
                     "UNAVAILABLE",
@@ -96,20 +105,25 @@ impl TransactionWatch {
     }
 
     /// Returns the next record of the initial listing: the requested transaction, or the next open transaction.
-    fn next_initial(&mut self) -> Option<(u64, TransactionRecord)> {
-        let from = self.next.take()?;
+    fn next_initial(&mut self) -> Option<Result<pb::Transaction, Status>> {
+        let (overview, from) = self.listing.take()?;
+        let catalog = overview.catalog();
         if let Some(number) = self.wanted {
-            return Some((number, self.overview.catalog().transaction(number)?.0));
+            return Some(self.report_state(catalog, number, &catalog.transaction(number)?.0));
         }
-        let found = self.overview.catalog().transactions(false, from).next();
-        self.next = found.as_ref().map(|(number, _)| number + 1);
-        found
+        let (number, record) = catalog.transactions(false, from).next()?;
+        self.listing = Some((Arc::clone(&overview), number + 1));
+        Some(self.report_state(catalog, number, &record))
     }
 
-    fn report_state(&mut self, number: u64, record: TransactionRecord) -> Result<pb::Transaction, Status> {
+    fn report_state(
+        &mut self,
+        catalog: &Catalog,
+        number: u64,
+        record: &TransactionRecord,
+    ) -> Result<pb::Transaction, Status> {
         self.is_over = self.wanted.is_some() && record.state.is_over();
-        let catalog = self.overview.catalog();
-        let transaction = summary(catalog, catalog.transaction_id(self.api.transactions.cluster(), number), &record);
+        let transaction = summary(catalog, catalog.transaction_id(self.api.transactions.cluster(), number), record);
         if self.wanted.is_none() {
             self.api
                 .handle()
