@@ -1,7 +1,7 @@
 //! Tests the diagnosis that members keep current for their metrics and logs.
 #![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
-use std::process::{Command, Output};
+use std::process::Command;
 
 use quorate_testbed::faults::{LinkCut, PeerRelays, ShiftedClock};
 use quorate_testbed::{ManualExample, Testbed, TestbedMember, program, wait_for};
@@ -20,14 +20,13 @@ fn warnings(member: &TestbedMember, text: &str) -> usize {
     member.log().lines().filter(|line| line.contains("WARN") && line.contains(text)).count()
 }
 
-fn ctl_once(member: &TestbedMember, words: &str) -> Output {
-    let mut command = Command::new(program("quoratectl"));
-    command.args(["--endpoints", &member.client_url]).args(words.split(' ')).output().unwrap()
-}
-
-/// Repeats a command of `quoratectl` until it succeeds.
-fn ctl(member: &TestbedMember, words: &str) {
-    wait_for(words, || ctl_once(member, words).status.success().then_some(()));
+/// Repeats a command of `quoratectl` until it succeeds, and returns its output.
+fn ctl(member: &TestbedMember, words: &str) -> String {
+    wait_for(words, || {
+        let mut command = Command::new(program("quoratectl"));
+        let output = command.args(["--endpoints", &member.client_url]).args(words.split(' ')).output().unwrap();
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,21 +64,32 @@ async fn every_member_reports_a_broken_link_and_a_wrong_clock_once() {
     assert_eq!(warnings(&cluster.members[0], "the clock of m1 is"), 1);
 }
 
+/// Erases the removed member m2, and adds a learner at its address.
+fn add_again(first: &TestbedMember, third: &mut TestbedMember) {
+    third.kill();
+    std::fs::remove_dir_all(&third.data_dir).unwrap();
+    std::fs::remove_file(&third.log).unwrap();
+    ctl(first, &format!("member add m2 --learner --peer-urls {}", third.peer_url));
+}
+
 #[test]
 #[ignore = "slow: `cargo xtask test slow`"]
 fn a_replacement_at_the_same_address_is_a_notice_and_logs_no_warning() {
     let mut cluster = Testbed::start(4, &[]);
     let [first, second, third, outdated] = &mut cluster.members[..] else { unreachable!() };
+    third.flags.push("--initial-cluster-state=existing".to_owned());
+    ctl(first, "member remove m2");
+    add_again(first, third);
+    assert!(ctl(first, "status --cluster").contains("NOTICE MemberJoining"));
+    third.start();
+    ctl(third, "status --cluster");
+    let has_learner = |line: &str| line.contains("learners={") && !line.contains("learners={}");
+    wait_for("m3 to know the replacement", || outdated.log().lines().any(has_learner).then_some(()));
+
     // Only a member that has not learned of the removal keeps calling the former member.
     outdated.kill();
     ctl(first, "member remove m2");
-    third.kill();
-    std::fs::remove_dir_all(&third.data_dir).unwrap();
-    std::fs::remove_file(&third.log).unwrap();
-    ctl(first, &format!("member add m2 --learner --peer-urls {}", third.peer_url));
-    let status = || String::from_utf8(ctl_once(first, "status --cluster").stdout).unwrap();
-    wait_for("the notice", || status().contains("NOTICE MemberJoining").then_some(()));
-    third.flags.push("--initial-cluster-state=existing".to_owned());
+    add_again(first, third);
     third.start();
     wait_for("the replacement to join", || third.log().contains("ready to serve client requests").then_some(()));
     first.kill();
