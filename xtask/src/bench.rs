@@ -1,5 +1,6 @@
 //! `cargo xtask bench`: builds the programs and tools that a benchmark needs, and runs it with `quorate-e2e`.
 
+mod details;
 mod pages;
 
 use std::path::PathBuf;

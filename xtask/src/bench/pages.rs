@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
+use super::details::without_details;
 use super::{command, take_value};
 use crate::{cmd, tools};
 
@@ -58,7 +59,7 @@ fn with_results(page: &str, name: &str, commit: &str, output: &str) -> Result<St
     let section = sections(page)?.into_iter().find(|section| section.name == name);
     let results =
         section.and_then(|section| section.results).with_context(|| format!("{PAGE} has no section {name}"))?;
-    let text = output.trim_end();
+    let text = without_details(name, output.trim_end());
     Ok(format!("{}, at commit {commit}:\n\n{text}\n\n{}", &page[..results.start], &page[results.end..]))
 }
 
