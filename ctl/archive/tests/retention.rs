@@ -206,3 +206,47 @@ fn retention_names_the_objects_that_must_be_read_before_it_deletes() {
     let replacements = |hours| Vec::from_iter(listing.expiry(hours * HOUR, &listing, 0).replacements);
     assert_eq!([3, 6].map(replacements), [vec![registers(4), base(5)], vec![]]);
 }
+
+#[test]
+fn a_window_that_does_not_continue_the_log_of_another_is_ordered_by_its_time() {
+    let latest = [base(1), at(10 * HOUR, segment(1, 6))];
+    // The first adds no entry, and the second begins before the end of `latest`.
+    for (other, end) in [(&[on(2, base(6))][..], 6), (&[on(2, base(3)), on(2, segment(3, 7))], 7)] {
+        let windows = listing(&[&latest[..], other].concat()).windows();
+        assert_eq!(Vec::from_iter(windows.iter().map(|window| window.to_us)), [end * HOUR, 10 * HOUR]);
+    }
+}
+
+#[test]
+fn an_object_that_has_the_time_of_the_end_of_the_archive_is_not_in_the_future() {
+    let new = [base(7), segment(5, 9)];
+    let [now, future] = [9 * HOUR, 9 * HOUR + 1].map(|time_us| at(time_us, segment(2, 4)));
+    assert_retention(2, &[&new[..], &[now]].concat(), &[base(2), segment(4, 5)]);
+    assert_retention(2, &new, &[base(2), future, segment(4, 5)]);
+    // The same holds for the last object of a window that another timeline continues.
+    let next = [on(2, base(6)), on(2, segment(6, 9))];
+    assert_retention(2, &[next, [base(2), now]].concat(), &[]);
+    assert_retention(2, &next, &[base(2), future]);
+}
+
+#[test]
+fn a_pause_lengthens_the_retention_period_by_its_duration_if_it_ends_inside_that_period() {
+    let listing = listing(&[base(1), segment(1, 9), segment(9, 11)]);
+    assert_eq!(listing.period_with_pauses(2 * HOUR, 2 * HOUR), 2 * HOUR);
+    assert_eq!(listing.period_with_pauses(2 * HOUR + 1, 2 * HOUR), 10 * HOUR + 1);
+}
+
+#[test]
+fn a_time_is_searched_in_each_window_that_has_objects_on_both_sides_of_it() {
+    let listing = listing(&[base(2), segment(2, 6), base(4), on(2, base(5)), on(2, segment(5, 8))]);
+    let bases = |hour| Vec::from_iter(listing.plans_spanning(hour * HOUR).into_iter().map(|plan| plan.base));
+    let (first, second) = (base(2), on(2, base(5)));
+    assert_eq!([1, 2, 5, 8, 9].map(bases), [vec![], vec![first], vec![second, first], vec![second], vec![]]);
+}
+
+#[test]
+fn the_last_change_is_the_first_object_that_shows_the_latest_revision() {
+    let idle = at(20 * HOUR, segment(4, 4));
+    let listing = listing(&[base(1), segment(1, 2), segment(2, 4), idle]);
+    assert_eq!(listing.last_change_and_end(), Some([segment(2, 4), idle]));
+}
