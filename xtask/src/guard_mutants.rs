@@ -1,8 +1,8 @@
 //! Runs cargo-mutants over the code that guards access, data and availability. `.cargo/mutants.toml` lists the files.
 //!
 //! Each group of mutants has a few tests without servers that must detect them. A mutant that makes a test hang counts
-//! as detected. The part fails if a mutant survives, and leaves each mutant's diff and log in
-//! `target/reports/mutants-GROUP`.
+//! as detected if it does so again with a longer time limit. The part fails if a mutant survives, and leaves each
+//! mutant's diff and log in `target/reports/mutants-GROUP`.
 //!
 //! cargo-mutants replaces operators, match guards and whole function bodies, but it does not delete
 //! a single call. When you add a check, also add a case that only this check refuses. Token
@@ -20,6 +20,9 @@ const VERSION: &str = "27.1.0";
 /// The exit codes of cargo-mutants after a complete run: 0 if all mutants were caught, 2 if some survived, and 3 if
 /// some made a test hang.
 const COMPLETE: [i32; 3] = [0, 2, 3];
+/// Repeats the mutants that were not caught. The first time limit is a multiple of the unmutated tests' duration, and
+/// passing tests also exceed it if the machine is busy, or if another build has locked the target directory.
+const REPEAT_PATIENTLY: [&str; 2] = ["--iterate", "--timeout=120"];
 
 /// Mutants of one package, and the tests that must detect them.
 struct MutantGroup {
@@ -77,10 +80,28 @@ pub fn run() -> Result<()> {
     Ok(())
 }
 
-/// Tests one group in a temporary copy of the tree. Returns one line for each survivor.
+/// Tests one group. Returns one line for each survivor.
 fn survivors_in(program: &Path, group: &MutantGroup) -> Result<String> {
-    let MutantGroup { name, package, mutants, programs, tests } = *group;
+    let name = group.name;
     let report = cmd::report_path(&format!("mutants-{name}"))?;
+    let read = |file: &str| {
+        let path = report.join("mutants.out").join(file);
+        fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+    };
+    test_mutants(program, group, &report, &[])?;
+    ensure!(
+        !read("missed.txt")?.is_empty() || !read("caught.txt")?.is_empty(),
+        "no mutant of {name} was tested: update the paths in .cargo/mutants.toml"
+    );
+    if !read("timeout.txt")?.is_empty() {
+        test_mutants(program, group, &report, &REPEAT_PATIENTLY)?;
+    }
+    read("missed.txt")
+}
+
+/// Runs cargo-mutants in a temporary copy of the tree, and leaves the results in the directory `report`.
+fn test_mutants(program: &Path, group: &MutantGroup, report: &Path, flags: &[&str]) -> Result<()> {
+    let MutantGroup { name, package, mutants, programs, tests } = *group;
     let mut command = Command::new(program);
     for (name, value) in cmd::cargo().get_envs() {
         match value {
@@ -92,7 +113,7 @@ fn survivors_in(program: &Path, group: &MutantGroup) -> Result<String> {
     // workspace crates separately for each compiler wrapper, so set a harmless wrapper that no other build uses.
     // Parallel jobs are disabled, because they would overwrite each other's artifacts.
     command.env("RUSTC_WORKSPACE_WRAPPER", "nice").env_remove("CARGO_MUTANTS_JOBS").current_dir(cmd::root());
-    command.args(["mutants", "--package", package, "--re", mutants, "--output"]).arg(&report);
+    command.args(["mutants", "--package", package, "--re", mutants, "--output"]).arg(report).args(flags);
     command.args(programs.iter().map(|program| format!("--cargo-arg={program}")));
     // The first separator ends the arguments of cargo-mutants, and the second those of `cargo test`.
     command.args(["--", "--"]).args(tests);
@@ -102,16 +123,7 @@ fn survivors_in(program: &Path, group: &MutantGroup) -> Result<String> {
         "cargo-mutants ended with {status} for {name}: see {}",
         report.display()
     );
-    let read = |name: &str| {
-        let path = report.join("mutants.out").join(name);
-        fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
-    };
-    let survivors = read("missed.txt")?;
-    ensure!(
-        !survivors.is_empty() || !read("caught.txt")?.is_empty(),
-        "no mutant of {name} was tested: update the paths in .cargo/mutants.toml"
-    );
-    Ok(survivors)
+    Ok(())
 }
 
 #[cfg(test)]
