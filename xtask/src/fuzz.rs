@@ -125,7 +125,8 @@ fn pack(program: &Path, target: &str, files: &Path) -> Result<()> {
 /// Returns a directory that holds exactly the packed corpus of a target.
 fn unpack(program: &Path, dir: &Path, target: &str) -> Result<PathBuf> {
     let files = empty_work_dir(dir, &format!("{target}.corpus"))?;
-    cmd::run(action(program, "unpack").env("QUORATE_FUZZ_TARGET", target).arg(&files))?;
+    // The output is captured, because libFuzzer warns at every start that no sanitizer is linked.
+    cmd::output(action(program, "unpack").env("QUORATE_FUZZ_TARGET", target).arg(&files))?;
     Ok(files)
 }
 
