@@ -14,7 +14,6 @@ const DETAILS: [(&str, &[&str]); 8] = [
             "Fill",
             "Size after",
             "Written MB/s",
-            "Watch lag",
             "Write p99",
             "List",
             "Progress",
