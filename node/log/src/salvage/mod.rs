@@ -68,11 +68,12 @@ pub fn salvage_log<D: Disk>(disk: &mut D, checkpoint: LogPosition) -> Result<Sal
     if !has_history(disk)? {
         return Err(LogError::Missing);
     }
-    let mut scan = Scan { runs: Runs::new(checkpoint), last_seq: None, chain: None, pending: None, damage: Vec::new() };
     let slot = if names.iter().any(|name| name == META_NAME) { newest_slot(disk)? } else { None };
     // A running member may append meanwhile, so read the recorded end before the segments are listed.
     let recorded = slot.map(|slot| read_end(disk, slot.identity)).transpose()?;
     let names = disk.list().map_err(failed("listing", "."))?;
+    let runs = Runs::new(checkpoint);
+    let mut scan = Scan { runs, recorded, last_seq: None, chain: None, pending: None, damage: Vec::new() };
     if slot.is_none() {
         scan.damage.push(LogDamage { file: META_NAME.to_owned(), offset_bytes: 0 });
     }
@@ -142,6 +143,8 @@ fn infer_header(bytes: &[u8], segment_id: u64, identity: DirectoryOwner) -> Opti
 /// The state of a pass over all segments.
 struct Scan {
     runs: Runs,
+    /// The recorded end of the log, until the scan passes it. It is `None` if the meta file is damaged.
+    recorded: Option<DurableEnd>,
     /// The sequence number of the last batch that was processed.
     last_seq: Option<u64>,
     /// The header checksum of the last processed batch, if it is known.
@@ -169,7 +172,12 @@ impl Scan {
                     for record in records.map_err(|what| corrupt(file, offset as u64, what))? {
                         self.runs.replay(record);
                     }
-                    self.last_seq = Some(header.seq);
+                    self.complete_batch(header.seq);
+                    // The log ends with the previous batch's entries or at a later snapshot mark. Only the first batch
+                    // of a segment repeats that mark.
+                    if offset == BLOCK_BYTES && header.seq == segment.first_seq && header.held_before.last_index > 0 {
+                        self.runs.limit_last_index(header.held_before.last_index);
+                    }
                     offset += batch_len_bytes(body.len());
                     continue;
                 }
@@ -208,7 +216,18 @@ impl Scan {
             self.runs.interrupt(None);
             self.chain = None;
         }
-        self.last_seq = Some(seq - 1);
+        self.complete_batch(seq - 1);
+    }
+
+    /// Notes that all batches up to `seq` have been processed.
+    fn complete_batch(&mut self, seq: u64) {
+        self.last_seq = Some(seq);
+        // Use the record only once, because a misdirected write can repeat its batch after later ones.
+        if let Some(recorded) = self.recorded.take_if(|recorded| recorded.position <= seq)
+            && recorded.position == seq
+        {
+            self.runs.limit_last_index(recorded.last_index);
+        }
     }
 
     fn skip_segment(&mut self) {

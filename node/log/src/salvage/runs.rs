@@ -96,6 +96,15 @@ impl Runs {
         self.next_index = next_index;
     }
 
+    /// Records that the log had no entry above `index` at this point. If the checkpoint covers that index, an earlier
+    /// gap hides no entry that is needed. Otherwise the end stays unknown, because the gap may hide entries that
+    /// replaced those of the earlier runs.
+    pub(super) fn limit_last_index(&mut self, index: Index) {
+        if self.last_index().is_none() && index <= self.checkpoint.index {
+            self.truncate(index);
+        }
+    }
+
     pub(super) fn last_index(&self) -> Option<Index> {
         let last = self.current.last().map(|entry| entry.index).or(self.next_index.map(|next| next - 1));
         last.map(|last| last.max(self.mark.index))

@@ -5,7 +5,7 @@ use quorate_log::format::{BLOCK_BYTES, HEADER_BYTES};
 use quorate_log::{Disk, FaultyDisk, Log, SalvagedLog, salvage_log};
 use quorate_raft::types::{Entry, LogPosition, Record, WriteSeq};
 
-use crate::{ID, Model, entry, mark, models, names_of, options, script};
+use crate::{ID, Model, entry, hard, mark, models, names_of, options, script};
 
 const FIRST_SEGMENT: &str = "wal-0000000000000001.seg";
 
@@ -148,4 +148,79 @@ fn salvage_reports_a_missing_last_segment_as_a_loss_of_unknown_size() {
     disk.clone().remove(&last).expect("the segment exists");
     let loss = salvage(&disk, 0, 0).loss.expect("the last entry is missing");
     assert_eq!((loss.last_index, loss.may_be_torn_write), (None, false));
+}
+
+fn extend(log: &mut Log<FaultyDisk>, number: u64, record: Record) {
+    log.append(&[(WriteSeq(number), record)]).expect("the disk has space");
+}
+
+/// Segment removals are not flushed, so a power loss can undo an earlier removal and keep a later one.
+#[test]
+fn a_gap_before_a_segment_without_entries_is_no_loss_only_if_the_checkpoint_is_known_to_cover_it() {
+    // Segment 2 has entries 4 and 5. Segment 3 describes them unless a vote follows them in segment 2. The end of the
+    // log is recorded after one of the numbered steps below, or never.
+    for (has_vote, recorded_after, checkpoint, is_lost) in [
+        (false, 0, 5, false),
+        (false, 0, 4, true),
+        (true, 0, 5, true),
+        (true, 2, 5, true),
+        (true, 4, 5, false),
+        (true, 5, 5, false),
+        (true, 6, 5, false),
+        (true, 6, 4, true),
+        (true, 6, 2, true),
+    ] {
+        let (mut disk, mut log) = write([vec![append(1, 1..=3)]]);
+        for step in 2..=6 {
+            match step {
+                2 | 5 => log.finish_segment(step / 2).expect("the disk works"),
+                3 => extend(&mut log, step, append(1, 4..=5)),
+                4 if !has_vote => {}
+                _ => extend(&mut log, step, hard(step, 1)),
+            }
+            if step == recorded_after {
+                log.durable_end().write(&mut disk).expect("the disk works");
+            }
+        }
+        disk.remove("wal-0000000000000002.seg").expect("the segment exists");
+        let loss = salvage(&disk, checkpoint, 1).loss;
+        assert_eq!(loss.is_some(), is_lost, "{has_vote} {recorded_after} {checkpoint}: {loss:?}");
+    }
+}
+
+#[test]
+fn replaced_entries_of_a_segment_that_reappeared_are_not_salvaged_after_a_torn_write() {
+    let (mut disk, mut log) = write([vec![append(1, 1..=5)]]);
+    log.finish_segment(1).expect("the disk works");
+    extend(&mut log, 2, append(1, 6..=10));
+    log.finish_segment(2).expect("the disk works");
+    extend(&mut log, 3, Record::TruncateTo(3));
+    extend(&mut log, 4, append(2, 4..=5));
+    log.finish_segment(3).expect("the disk works");
+    extend(&mut log, 5, Record::Append(vec![entry(2, 6, 10_000)]));
+    disk.overwrite("wal-0000000000000004.seg", 2 * BLOCK_BYTES, &[0; BLOCK_BYTES]);
+    for name in [FIRST_SEGMENT, "wal-0000000000000003.seg"] {
+        disk.remove(name).expect("the segment exists");
+    }
+    assert_eq!(salvage(&disk, 5, 2).log.entries, []);
+}
+
+#[test]
+fn a_misdirected_copy_of_an_earlier_batch_does_not_hide_later_entries() {
+    let (mut disk, mut log) = write([vec![append(1, 1..=3)]]);
+    log.finish_segment(1).expect("the disk works");
+    log.durable_end().write(&mut disk).expect("the disk works");
+    extend(&mut log, 2, append(1, 4..=5));
+    let name = "wal-0000000000000002.seg";
+    let bytes = disk.medium(name).expect("the segment exists");
+    disk.overwrite(name, 3 * BLOCK_BYTES, &bytes[BLOCK_BYTES..2 * BLOCK_BYTES]);
+    assert_eq!(indexes(&salvage(&disk, 3, 1).log.entries), [4, 5]);
+}
+
+#[test]
+fn the_last_entry_of_a_lost_batch_is_not_taken_for_the_end_of_the_log() {
+    let snapshot = vec![append(1, 4..=5), Record::SnapshotMark(mark(50, 2))];
+    let (disk, _log) = write([vec![append(1, 1..=3)], vec![hard(2, 1)], snapshot, vec![hard(3, 1)]]);
+    disk.overwrite(FIRST_SEGMENT, 3 * BLOCK_BYTES, &[0; 2 * BLOCK_BYTES]);
+    assert!(salvage(&disk, 5, 1).loss.is_some_and(|loss| !loss.may_be_torn_write));
 }
