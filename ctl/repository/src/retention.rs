@@ -238,6 +238,25 @@ mod tests {
     }
 
     #[test]
+    fn an_age_is_corrected_only_beyond_the_limits_for_a_wrong_clock() {
+        // All times are in hours. A year has 8,760, and eight days have 192.
+        for (case, taken, period, now, expected) in [
+            ("taken at this moment", &[10, 5][..], 2, 10, &[0, 5][..]),
+            ("a year before its predecessor", &[0, -8_760], 90_000, 1, &[1, 8_761]),
+            ("more than a year before it", &[0, -8_761, 3], 90_000, 4, &[4, 4, 1]),
+            ("a pause of eight days", &[0], 2, 192, &[192]),
+            ("a longer pause", &[0], 2, 193, &[0]),
+            ("a pause as long as the period", &[0], 200, 200, &[200]),
+            ("a pause that exceeds the period", &[0], 200, 201, &[0]),
+        ] {
+            let mut backups = hourly(&"v".repeat(taken.len())).backups;
+            backups.iter_mut().zip(taken).for_each(|(backup, at)| backup.manifest.created_at = hour(*at));
+            let found = ages(&Vec::from_iter(&backups), Duration::from_hours(period), hour(now));
+            assert_eq!(found, Vec::from_iter(expected.iter().copied().map(Duration::from_hours)), "{case}");
+        }
+    }
+
+    #[test]
     fn a_wrong_clock_neither_expires_recent_backups_nor_keeps_old_ones() {
         let policy = RetentionPolicy { keep_for: Some(Duration::from_hours(2)), ..RetentionPolicy::default() };
         for (case, hours, now, removed) in [

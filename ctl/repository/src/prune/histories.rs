@@ -179,6 +179,7 @@ mod tests {
 
     use super::*;
     use crate::history::INCARNATION_EPOCH_US;
+    use crate::inventory::DAMAGE_PREFIX;
     use crate::{BackupHealth, BackupManifest};
 
     #[test]
@@ -198,6 +199,19 @@ mod tests {
             let old = HistoryTimes { oldest: Some(at(0)), newest: Some(at(last_change)), superseded: marked.map(at) };
             let new = HistoryTimes { oldest: Some(at(successor_oldest)), newest: Some(at(3_000)), superseded: None };
             assert_eq!(old.ended_before(successor, &new), has_ended, "{last_change}");
+        }
+    }
+
+    #[test]
+    fn only_records_of_damage_are_attributed_to_readers() {
+        let base = ArchiveName { timeline: 1, index: 1, time_us: 1, revision: 1, kind: ArchiveObjectKind::Base };
+        for (name, is_record) in [
+            (format!("{DAMAGE_PREFIX}1000"), true),
+            (base.damage_record().to_string(), true),
+            (base.to_string(), false),
+            (MANIFEST.to_owned(), false),
+        ] {
+            assert_eq!(is_written_by_reader(&format!("history/{name}")), is_record, "{name}");
         }
     }
 

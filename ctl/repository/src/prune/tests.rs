@@ -41,13 +41,14 @@ fn file_of(bytes: u64) -> NamedTempFile {
     file
 }
 
-/// Uploads a backup and returns its folder. `health` is `v` for verified, `u` for unverified, `f` for failed, or `t`
-/// for verified and then truncated.
+/// Uploads a backup and returns its folder. `health` is `v` for verified, `o` for verified long ago, `u` for
+/// unverified, `f` for failed, or `t` for verified and then truncated.
 pub(super) async fn store(repository: &Repository, manifest: BackupManifest, health: char) -> String {
     let stored = repository.upload(file_of(BACKUP_BYTES).path(), manifest, |_, _| {}).await.unwrap();
-    let (folder, now) = (stored.manifest.data.folder, Timestamp::now());
+    let (folder, time) =
+        (stored.manifest.data.folder, if health == 'o' { Timestamp::UNIX_EPOCH } else { Timestamp::now() });
     if health != 'u' {
-        let health = if health == 'f' { BackupHealth::Failed(now) } else { BackupHealth::Verified(now) };
+        let health = if health == 'f' { BackupHealth::Failed(time) } else { BackupHealth::Verified(time) };
         repository.put(&format!("{folder}/{}", health.marker()), Bytes::new()).await.unwrap();
     }
     if health == 't' {

@@ -139,6 +139,46 @@ async fn an_earlier_backup_history_is_pruned_only_if_a_verified_successor_replac
 }
 
 #[tokio::test]
+async fn expired_backups_are_kept_while_their_replacement_cannot_be_read() {
+    for (own, stored, is_refused) in [
+        ("ao bo", "ab", true),
+        // Neither a failed nor an incomplete backup is a replacement.
+        ("ao bo cf", "abc", true),
+        ("ao bo ct", "abc", true),
+        // A backup is not read if nothing has expired.
+        ("bo", "b", false),
+    ] {
+        let rig = Rig::new(own, "").await;
+        rig.inject(BucketFaults { get: Some(("/part-", COLD)), ..BucketFaults::default() });
+        let failures = rig.prune().await.failures;
+        let names_replacement = |error: &RepositoryError| error.to_string().contains("their replacement b cannot");
+        assert_eq!(Vec::from_iter(failures.iter().map(names_replacement)), vec![true; is_refused.into()], "{own}");
+        assert_eq!(rig.stored().await, stored, "{own}");
+    }
+}
+
+#[tokio::test]
+async fn a_backup_history_is_kept_while_its_replacement_cannot_be_read() {
+    let rig = Rig::new("av", "").await;
+    store(&rig.own, BackupManifest { history: SUCCESSOR, ..manifest('x') }, 'o').await;
+    let policy = RetentionPolicy { keep_histories_for: Some(Duration::ZERO), ..KEEP_ONE };
+    let inventory = rig.own.inventory().await.unwrap();
+    for (get, failures, stored) in [(Some(("/part-", COLD)), vec![ColdStorage], "ax"), (None, vec![], "x")] {
+        rig.inject(BucketFaults { get, ..BucketFaults::default() });
+        assert_eq!(reasons(&rig.own.prune(&inventory, SUCCESSOR, policy, false).await), failures);
+        assert_eq!(rig.stored().await, stored);
+    }
+}
+
+#[tokio::test]
+async fn a_replacement_that_was_just_verified_is_not_read_again() {
+    let rig = Rig::new("ao bv", "").await;
+    rig.inject(BucketFaults { get: Some(("/part-", COLD)), ..BucketFaults::default() });
+    assert_eq!(reasons(&rig.prune().await), []);
+    assert_eq!(rig.stored().await, "b");
+}
+
+#[tokio::test]
 async fn retention_of_an_old_history_starts_when_pruning_first_finds_it_superseded() {
     let rig = Rig::new("av", "").await;
     let policy = RetentionPolicy { keep_histories_for: Some(Duration::from_millis(1)), ..KEEP_ONE };
