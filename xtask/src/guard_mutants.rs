@@ -28,7 +28,8 @@ const REPEAT_PATIENTLY: [&str; 2] = ["--iterate", "--timeout=120"];
 struct MutantGroup {
     name: &'static str,
     package: &'static str,
-    /// A regular expression for the names of the mutants, which contain the file and the function.
+    /// A regular expression for the names of the mutants, which contain the file and the function. cargo-mutants does
+    /// not apply it to mutants that delete a field of a struct expression, so a package cannot be split between groups.
     mutants: &'static str,
     programs: &'static [&'static str],
     /// Only tests whose names contain one of these run. An empty list selects all tests.
@@ -39,24 +40,14 @@ const fn whole(name: &'static str, package: &'static str, programs: &'static [&'
     MutantGroup { name, package, mutants: ".", programs, tests: &[] }
 }
 
-const GROUPS: [MutantGroup; 7] = [
+const GROUPS: [MutantGroup; 6] = [
     whole("permissions", "quorate-state", &["--test=permissions"]),
     whole("backup", "quorate-backup", &["--test=directory"]),
     whole("archive", "quorate-archive", &["--test=retention"]),
     whole("repository", "quorate-repository", &["--lib"]),
     MutantGroup {
-        name: "grants",
-        package: "quorate-plan",
-        mutants: "/users/grants",
-        programs: &["--test=integration"],
-        tests: &["grants::"],
-    },
-    MutantGroup {
-        name: "edits",
-        package: "quorate-plan",
-        mutants: "/edits/",
-        programs: &["--test=integration"],
-        tests: &["script::edits::", "scripts::"],
+        tests: &["grants::", "script::edits::", "scripts::"],
+        ..whole("plan", "quorate-plan", &["--test=integration"])
     },
     MutantGroup {
         name: "successor",
