@@ -22,7 +22,7 @@ const VERSION: &str = "27.1.0";
 const COMPLETE: [i32; 3] = [0, 2, 3];
 /// Repeats the mutants that were not caught. The first time limit is a multiple of the unmutated tests' duration, and
 /// passing tests also exceed it if the machine is busy, or if another build has locked the target directory.
-const REPEAT_PATIENTLY: [&str; 2] = ["--iterate", "--timeout=120"];
+const REPEAT_WITH_LONGER_TIMEOUT: [&str; 2] = ["--iterate", "--timeout=120"];
 
 /// Mutants of one package, and the tests that must detect them.
 struct MutantGroup {
@@ -85,7 +85,7 @@ fn survivors_in(program: &Path, group: &MutantGroup) -> Result<String> {
         "no mutant of {name} was tested: update the paths in .cargo/mutants.toml"
     );
     if !read("timeout.txt")?.is_empty() {
-        test_mutants(program, group, &report, &REPEAT_PATIENTLY)?;
+        test_mutants(program, group, &report, &REPEAT_WITH_LONGER_TIMEOUT)?;
     }
     read("missed.txt")
 }
