@@ -44,13 +44,22 @@ impl Runs {
             StoredRecord::Append(entries) => entries.into_iter().for_each(|entry| self.append(entry)),
             StoredRecord::TruncateTo(index) => self.truncate(index),
             StoredRecord::Mark { meta, keeps } => {
-                if !keeps && term_at(&self.current, meta.index) == Some(meta.term) {
-                    self.truncate(meta.index);
-                } else if !keeps {
-                    self.interrupt(Some(meta.index + 1));
+                if !keeps {
+                    self.supersede(&meta);
                 }
                 self.mark = meta;
             }
+        }
+    }
+
+    /// Drops the entries that cannot belong to the same log as `snapshot`, which replaced the whole log: those after
+    /// it, and the entry at its index if that has another term.
+    fn supersede(&mut self, snapshot: &SnapshotMeta) {
+        let logged = self.earlier.iter().chain([&self.current]).find_map(|run| term_at(run, snapshot.index));
+        let conflicts = logged.is_some_and(|term| term != snapshot.term);
+        self.truncate(snapshot.index - u64::from(conflicts));
+        if term_at(&self.current, snapshot.index).is_none() {
+            self.interrupt(Some(snapshot.index + 1));
         }
     }
 

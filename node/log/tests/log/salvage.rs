@@ -224,3 +224,25 @@ fn the_last_entry_of_a_lost_batch_is_not_taken_for_the_end_of_the_log() {
     disk.overwrite(FIRST_SEGMENT, 3 * BLOCK_BYTES, &[0; 2 * BLOCK_BYTES]);
     assert!(salvage(&disk, 5, 1).loss.is_some_and(|loss| !loss.may_be_torn_write));
 }
+
+#[test]
+fn entries_that_a_snapshot_superseded_do_not_replace_that_snapshot_if_it_is_unreadable() {
+    let (disk, _log) = write([vec![append(1, 1..=10)], vec![Record::SnapshotMark(mark(5, 2))]]);
+    let found = salvage(&disk, 2, 1);
+    let loss = found.loss.expect("only the snapshot had entry 5 of term 2");
+    assert_eq!((indexes(&found.log.entries), loss.first_index, loss.last_index), (vec![3, 4], 5, Some(5)));
+}
+
+#[test]
+fn entries_that_a_snapshot_superseded_are_not_salvaged_after_a_torn_write() {
+    let (mut disk, mut log) = write([vec![append(1, 1..=5)]]);
+    log.finish_segment(1).expect("the disk works");
+    extend(&mut log, 2, append(3, 6..=10));
+    extend(&mut log, 3, Record::SnapshotMark(mark(5, 2)));
+    extend(&mut log, 4, Record::Append(vec![entry(4, 6, 10_000)]));
+    disk.overwrite("wal-0000000000000002.seg", 4 * BLOCK_BYTES, &[0; BLOCK_BYTES]);
+    // Entry 5 in the first segment would show the conflict.
+    disk.remove(FIRST_SEGMENT).expect("the segment exists");
+    let found = salvage(&disk, 5, 2);
+    assert_eq!((found.log.entries, found.loss.map(|loss| loss.may_be_torn_write)), (vec![], Some(true)));
+}
