@@ -73,7 +73,7 @@ pub fn salvage_log<D: Disk>(disk: &mut D, checkpoint: LogPosition) -> Result<Sal
     let recorded = slot.map(|slot| read_end(disk, slot.identity)).transpose()?;
     let names = disk.list().map_err(failed("listing", "."))?;
     let runs = Runs::new(checkpoint);
-    let mut scan = Scan { runs, recorded, last_seq: None, chain: None, pending: None, damage: Vec::new() };
+    let mut scan = Scan { runs, recorded, last_seq: None, seq_max: 0, chain: None, pending: None, damage: Vec::new() };
     if slot.is_none() {
         scan.damage.push(LogDamage { file: META_NAME.to_owned(), offset_bytes: 0 });
     }
@@ -90,14 +90,16 @@ pub fn salvage_log<D: Disk>(disk: &mut D, checkpoint: LogPosition) -> Result<Sal
         if intact.is_none() || header.is_none() {
             scan.damage.push(LogDamage { file: file.clone(), offset_bytes: 0 });
         }
+        if scan.recorded.is_none() {
+            scan.recorded = owner.map(|owner| read_end(disk, owner)).transpose()?;
+        }
         match header {
             Some(header) => scan.segment(&file, &bytes, &header)?,
             None => scan.skip_segment(),
         }
     }
     let owner = owner.ok_or_else(|| corrupt(META_NAME, 0, "neither meta slot nor any segment header can be read"))?;
-    let recorded = recorded.map_or_else(|| read_end(disk, owner), Ok)?;
-    Ok(scan.finish(owner, slot.map_or(0, |slot| slot.durable_seq), recorded))
+    Ok(scan.finish(owner, slot.map_or(0, |slot| slot.durable_seq)))
 }
 
 /// Returns the newest meta slot, or `None` if the meta file is damaged. The log's owner can then be read from the
@@ -143,10 +145,12 @@ fn infer_header(bytes: &[u8], segment_id: u64, identity: DirectoryOwner) -> Opti
 /// The state of a pass over all segments.
 struct Scan {
     runs: Runs,
-    /// The recorded end of the log, until the scan passes it. It is `None` if the meta file is damaged.
+    /// The recorded end of the log. It is `None` until the meta file or a segment has identified the log's owner.
     recorded: Option<DurableEnd>,
     /// The sequence number of the last batch that was processed.
     last_seq: Option<u64>,
+    /// The highest sequence number so far. A misdirected write can repeat a batch after later ones.
+    seq_max: u64,
     /// The header checksum of the last processed batch, if it is known.
     chain: Option<u32>,
     /// Invalid bytes after the last processed batch. The next valid header shows whether these bytes were a batch and,
@@ -222,12 +226,10 @@ impl Scan {
     /// Notes that all batches up to `seq` have been processed.
     fn complete_batch(&mut self, seq: u64) {
         self.last_seq = Some(seq);
-        // Use the record only once, because a misdirected write can repeat its batch after later ones.
-        if let Some(recorded) = self.recorded.take_if(|recorded| recorded.position <= seq)
-            && recorded.position == seq
-        {
-            self.runs.limit_last_index(recorded.last_index);
+        if let Some(recorded) = self.recorded.filter(|recorded| recorded.position == seq && seq > self.seq_max) {
+            self.runs.confirm_last_index(recorded.last_index);
         }
+        self.seq_max = self.seq_max.max(seq);
     }
 
     fn skip_segment(&mut self) {
@@ -239,8 +241,8 @@ impl Scan {
         (self.last_seq, self.chain) = (None, None);
     }
 
-    fn finish(mut self, owner: DirectoryOwner, sealed_seq: u64, recorded: DurableEnd) -> SalvagedLog {
-        let durable_seq = sealed_seq.max(recorded.position);
+    fn finish(mut self, owner: DirectoryOwner, sealed_seq: u64) -> SalvagedLog {
+        let durable_seq = sealed_seq.max(self.recorded.map_or(0, |recorded| recorded.position));
         let mut last_seq = self.last_seq.unwrap_or(0);
         let mut may_be_torn_write = false;
         if let Some((damage, batch)) = self.pending.take() {
@@ -252,16 +254,13 @@ impl Scan {
                 may_be_torn_write = self.runs.is_complete();
             }
             batch.replay(None, &mut self.runs);
+            self.complete_batch(last_seq);
             if exceeds_one_write {
                 self.runs.interrupt(None);
             }
         }
         if last_seq < durable_seq {
             self.runs.interrupt(None);
-        } else if last_seq == recorded.position && self.runs.last_index().is_some_and(|last| last < recorded.last_index)
-        {
-            // The segment that had the last entries is missing.
-            self.runs.interrupt(Some(recorded.last_index + 1));
         }
         let (snapshot, entries, loss) = self.runs.finish();
         let log = Recovered { snapshot, entries, incarnation: owner.incarnation, ..Recovered::default() };

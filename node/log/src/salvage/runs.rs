@@ -18,8 +18,8 @@ pub(super) struct Runs {
     next_index: Option<Index>,
     mark: SnapshotMeta,
     follows_damage: bool,
-    /// Whether the first entry after the checkpoint directly follows damaged data. That data may have held a snapshot
-    /// mark that discarded the earlier entries.
+    /// Whether an entry with the first index after the checkpoint directly followed damaged data. That data may have
+    /// held a snapshot mark that discarded the earlier entries.
     resumes_after_damage: bool,
 }
 
@@ -82,7 +82,7 @@ impl Runs {
             // Only the entry's position is needed, so drop its payload to bound memory use.
             entry.payload = Payload::Noop;
         } else if entry.index == self.checkpoint.index + 1 {
-            self.resumes_after_damage = self.follows_damage && entry.term >= self.checkpoint.term;
+            self.resumes_after_damage |= self.follows_damage && entry.term >= self.checkpoint.term;
         }
         self.follows_damage = false;
         self.current.push(entry);
@@ -114,6 +114,16 @@ impl Runs {
         }
     }
 
+    /// Records that `index` was the log's last index at this point. If the scan arrived at another index, a segment is
+    /// missing or damage has hidden a record.
+    pub(super) fn confirm_last_index(&mut self, index: Index) {
+        match self.last_index() {
+            Some(last) if last < index => self.interrupt(Some(index + 1)),
+            Some(_) if self.follows_damage => self.truncate(index),
+            _ => self.limit_last_index(index),
+        }
+    }
+
     pub(super) fn last_index(&self) -> Option<Index> {
         let last = self.current.last().map(|entry| entry.index).or(self.next_index.map(|next| next - 1));
         last.map(|last| last.max(self.mark.index))
@@ -142,10 +152,16 @@ impl Runs {
             entries.clear();
         }
         entries.retain(|entry| entry.index > covered);
+        // Each segment repeats the newest mark, which shows whether damage has hidden a snapshot that replaced the log.
+        let is_superseded = term_at(&entries, self.mark.index).is_some_and(|logged| logged != self.mark.term);
+        if is_superseded {
+            entries.retain(|entry| entry.index < self.mark.index);
+        }
         let first_index = covered + entries.len() as u64 + 1;
-        let loss = (!is_complete && last_index.is_none_or(|last| last >= first_index)).then(|| LogLoss {
+        let loss = (!is_complete || is_superseded).then(|| LogLoss {
             first_index,
-            last_index,
+            // The gap may hide entries that replaced the salvaged ones, even if the log does not extend beyond them.
+            last_index: last_index.filter(|last| *last >= first_index),
             readable: runs.into_iter().flatten().filter(|entry| entry.index >= first_index).collect(),
             may_be_torn_write: false,
         });

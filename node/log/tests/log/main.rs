@@ -4,6 +4,7 @@ mod basics;
 mod damage;
 mod repair;
 mod salvage;
+mod salvage_seeds;
 mod space;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -246,3 +246,35 @@ fn entries_that_a_snapshot_superseded_are_not_salvaged_after_a_torn_write() {
     let found = salvage(&disk, 5, 2);
     assert_eq!((found.log.entries, found.loss.map(|loss| loss.may_be_torn_write)), (vec![], Some(true)));
 }
+
+#[test]
+fn entries_after_a_damaged_snapshot_mark_survive_although_a_later_leader_replaced_the_first() {
+    let (snapshot, replaced) = (vec![Record::SnapshotMark(mark(4, 2))], vec![Record::TruncateTo(4), append(3, 5..=8)]);
+    let (disk, _log) = write([vec![append(1, 1..=5)], snapshot, vec![append(2, 5..=5)], replaced]);
+    disk.rot(FIRST_SEGMENT, 3 * BLOCK_BYTES + HEADER_BYTES + 8, 1);
+    let found = salvage(&disk, 4, 2);
+    assert_eq!((indexes(&found.log.entries), found.loss), (vec![5, 6, 7, 8], None));
+}
+
+#[test]
+fn a_later_copy_of_a_lost_snapshot_mark_keeps_the_logs_of_two_leaders_apart() {
+    let (disk, mut log) =
+        write([vec![append(1, 1..=5)], vec![Record::SnapshotMark(mark(3, 2))], vec![append(2, 4..=4)]]);
+    log.finish_segment(1).expect("the disk works");
+    disk.overwrite(FIRST_SEGMENT, 3 * BLOCK_BYTES, &[0; BLOCK_BYTES]);
+    let found = salvage(&disk, 0, 0);
+    let loss = found.loss.expect("only the snapshot had entry 3 of term 2");
+    assert_eq!((indexes(&found.log.entries), loss.first_index, loss.last_index), (vec![1, 2], 3, Some(4)));
+}
+
+#[test]
+fn a_missing_segment_is_a_loss_even_if_the_log_ends_within_the_entries_before_it() {
+    let (mut disk, mut log) = write([vec![append(1, 1..=3)]]);
+    log.finish_segment(1).expect("the disk works");
+    extend(&mut log, 2, Record::TruncateTo(1));
+    extend(&mut log, 3, append(2, 2..=3));
+    log.finish_segment(2).expect("the disk works");
+    extend(&mut log, 4, Record::TruncateTo(2));
+    disk.remove("wal-0000000000000002.seg").expect("the segment exists");
+    assert!(salvage(&disk, 0, 0).loss.is_some_and(|loss| !loss.may_be_torn_write));
+}
