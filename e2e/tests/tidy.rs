@@ -139,7 +139,8 @@ fn only_the_calls_that_configure_the_c_library_and_the_allocator_are_unsafe() {
     let mut files = rust_files(&root());
     files.retain(|file| std::fs::read_to_string(file).expect("source files are text").contains(&lint));
     files.sort();
-    let expected = ["common/process/src/c_library.rs", "node/src/system/memory/allocator.rs"];
+    let expected =
+        ["common/process/src/c_library.rs", "node/src/system/memory/allocator.rs", "operator/src/allocator.rs"];
     assert_eq!(files, expected.map(|file| root().join(file)));
 }
 

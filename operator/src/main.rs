@@ -1,5 +1,8 @@
 //! The `quorate-operator` executable.
 
+#[cfg(feature = "jemalloc")]
+mod allocator;
+
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
@@ -9,11 +12,6 @@ use quorate_operator::args::{Cli, Command, RunArgs};
 use quorate_operator::local::{self, LocalArgs};
 use quorate_process::Log;
 use tracing_subscriber::EnvFilter;
-
-/// jemalloc returns memory to the system after a burst of work, whereas the system allocator retains it per thread.
-#[cfg(feature = "jemalloc")]
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     quorate_process::prepare();

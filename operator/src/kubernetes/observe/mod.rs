@@ -135,12 +135,16 @@ async fn live(
     shared: &mut Vec<String>,
 ) -> Objects {
     let (budget_name, policy_name) = (names::budget(&identity.name), names::network_policy(&identity.name));
-    let (recoveries, cluster, services, budget, policy, sets, pods, claims) = tokio::join!(
-        recoveries(client, identity),
-        object::<ConsistentCluster>(client, identity, &identity.name),
+    // The client speaks HTTP/1.1, so each concurrent request needs a connection, which stays in the pool with its
+    // buffers. Read in three rounds to save that memory, and the members' objects last, so that they are the freshest.
+    let (recoveries, cluster) =
+        tokio::join!(recoveries(client, identity), object::<ConsistentCluster>(client, identity, &identity.name));
+    let (services, budget, policy) = tokio::join!(
         list::<Service>(client, identity),
         object::<PodDisruptionBudget>(client, identity, &budget_name),
         object::<NetworkPolicy>(client, identity, &policy_name),
+    );
+    let (sets, pods, claims) = tokio::join!(
         list::<StatefulSet>(client, identity),
         list::<core::Pod>(client, identity),
         list::<PersistentVolumeClaim>(client, identity),
