@@ -277,7 +277,7 @@ where
     let selector =
         format!("{}={},{}={}", names::LABEL_CLUSTER, identity.name, names::LABEL_MANAGED_BY, names::MANAGED_BY);
     let ours = ListParams::default().labels(&selector);
-    Ok(timed(api.list(&ours)).await?.items.into_iter().map(Arc::new).collect())
+    Ok(timed(api.list(&ours)).await?.items.into_iter().map(kept_for_pass).collect())
 }
 
 async fn object<K>(client: &Client, identity: &ClusterIdentity, name: &str) -> Result<Option<Arc<K>>, kube::Error>
@@ -286,7 +286,15 @@ where
     K::DynamicType: Default,
 {
     let api = Api::<K>::namespaced(client.clone(), &identity.namespace);
-    Ok(timed(api.get_opt(name)).await?.map(Arc::new))
+    Ok(timed(api.get_opt(name)).await?.map(kept_for_pass))
+}
+
+/// Drops `managedFields`, which takes more memory than the rest of a parsed object. Only that of a StatefulSet is used.
+fn kept_for_pass<K: Resource<DynamicType: Default>>(mut object: K) -> Arc<K> {
+    if K::kind(&K::DynamicType::default()) != StatefulSet::kind(&()) {
+        object.meta_mut().managed_fields = None;
+    }
+    Arc::new(object)
 }
 
 /// Returns the object only if the cluster owns it.
