@@ -105,7 +105,7 @@ fn long_log() -> (FaultyDisk, Model, Peer) {
     (disk, model, peer)
 }
 
-fn segments_of(disk: &FaultyDisk) -> Vec<String> {
+pub(crate) fn segments_of(disk: &FaultyDisk) -> Vec<String> {
     names_of(disk).into_iter().filter(|name| name.ends_with(".seg")).collect()
 }
 

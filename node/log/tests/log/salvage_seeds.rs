@@ -6,20 +6,21 @@ use quorate_log::{Disk, FaultyDisk, Log, salvage_log};
 use quorate_raft::rng::SplitMix;
 use quorate_raft::types::{Entry, Index, LogPosition, Record, Term, WriteSeq};
 
-use crate::{ID, entry, hard, mark, names_of, options};
+use crate::repair::segments_of;
+use crate::{ID, entry, hard, mark, options};
 
 const SEEDS: u64 = 4_000;
 
 /// A follower's log, including the entries that it has compacted or has received only as a snapshot.
 #[derive(Default)]
-struct History {
+struct FollowerLog {
     entries: Vec<Entry>,
     term: Term,
     /// The position of the newest snapshot mark.
     checkpoint: LogPosition,
 }
 
-impl History {
+impl FollowerLog {
     fn last_index(&self) -> Index {
         self.entries.len() as u64
     }
@@ -63,13 +64,9 @@ impl History {
     }
 }
 
-fn segments(disk: &FaultyDisk) -> Vec<String> {
-    names_of(disk).into_iter().filter(|name| name.ends_with(".seg")).collect()
-}
-
 /// Removes a segment, or damages the block in which a segment or a batch begins. Returns a description.
 fn inject(disk: &mut FaultyDisk, rng: &mut SplitMix) -> String {
-    let names = segments(disk);
+    let names = segments_of(disk);
     let name = &names[rng.below(names.len() as u64) as usize];
     let bytes = disk.medium(name).expect("the segment exists");
     let used = bytes.chunks(BLOCK_BYTES).filter(|block| block[0] == b'Q').count();
@@ -97,10 +94,10 @@ fn salvage_after_one_fault_before_the_recorded_end_is_exact_or_reports_a_loss() 
     for seed in 0..SEEDS {
         let (mut rng, mut disk) = (SplitMix::new(seed), FaultyDisk::new(seed));
         let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("the disk is empty");
-        let mut history = History { term: 1, ..History::default() };
+        let mut follower = FollowerLog { term: 1, ..FollowerLog::default() };
         let mut numbers = (1..).map(WriteSeq);
         for _ in 0..2 + rng.below(9) {
-            let records: Vec<_> = (0..=rng.below(4) / 3).map(|_| history.next_record(&mut rng)).collect();
+            let records: Vec<_> = (0..=rng.below(4) / 3).map(|_| follower.next_record(&mut rng)).collect();
             let batch: Vec<_> = records.into_iter().zip(&mut numbers).map(|(record, seq)| (seq, record)).collect();
             log.append(&batch).expect("the disk has space");
             if rng.below(3) == 0 {
@@ -112,9 +109,13 @@ fn salvage_after_one_fault_before_the_recorded_end_is_exact_or_reports_a_loss() 
         }
         log.durable_end().write(&mut disk).expect("the disk works");
         let fault = inject(&mut disk, &mut rng);
-        let found = salvage_log(&mut disk, history.checkpoint).expect("damage is not an error");
+        let found = salvage_log(&mut disk, follower.checkpoint).expect("damage is not an error");
         if found.loss.is_none_or(|loss| loss.may_be_torn_write) {
-            assert_eq!(found.log.entries, history.entries[history.checkpoint.index as usize..], "seed {seed}: {fault}");
+            assert_eq!(
+                found.log.entries,
+                follower.entries[follower.checkpoint.index as usize..],
+                "seed {seed}: {fault}"
+            );
             exact += 1;
         }
     }
