@@ -43,6 +43,7 @@ use self::client::dry_run::dry_running;
 use crate::args::RunArgs;
 use crate::backoff::StepBackoff;
 use crate::members::AdminCredentials;
+use crate::members::MemberClients;
 use crate::metrics::Metrics;
 use crate::platform::{ActError, AdminTls, Executor, MemberUrls, ObservedCluster, Observer};
 use crate::serve;
@@ -264,6 +265,7 @@ pub async fn run(args: RunArgs) -> Result<()> {
         let (cache, watches) = cache::watch(&client, &args);
         let lifetimes = Lifetimes { leaf: i64::from(args.certificate_lifetime), ca: i64::from(args.ca_lifetime) };
         let targets = Arc::<users::UserTargets>::default();
+        let members = Arc::<MemberClients>::default();
         let platform = KubernetesPlatform {
             client: client.clone(),
             home: args.lease_namespace.clone(),
@@ -277,10 +279,10 @@ pub async fn run(args: RunArgs) -> Result<()> {
             users: targets.clone(),
         };
         tokio::select! {
-            () = users::run(client.clone(), &args, lifetimes, &targets) => anyhow::bail!("the user controller ended"),
+            () = users::run(client.clone(), &args, lifetimes, &targets, members.clone()) => anyhow::bail!("the user controller ended"),
             error = lease.keep() => Err(error),
             () = backups::run(&client, &args, metrics.clone()) => anyhow::bail!("the backup controllers stopped unexpectedly"),
-            () = controller::run(&args, platform, watches, metrics, &lease) => anyhow::bail!("the cluster controller stopped unexpectedly"),
+            () = controller::run(&args, platform, members, watches, metrics, &lease) => anyhow::bail!("the cluster controller stopped unexpectedly"),
         }
     };
     let outcome = tokio::select! {

@@ -43,7 +43,7 @@ const CHANNELS_MAX: usize = 96;
 /// A connection that is unused for this long is closed. Every managed cluster is polled more often than this.
 const UNUSED: Duration = Duration::from_secs(60);
 
-/// Connections to members.
+/// Connections to members. All controllers of a process share one instance, so that `CHANNELS_MAX` bounds their total.
 #[derive(Debug, Default)]
 pub struct MemberClients {
     channels: Mutex<Channels>,

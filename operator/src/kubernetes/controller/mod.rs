@@ -53,7 +53,7 @@ const SWEEP_EVERY: Duration = Duration::from_secs(60);
 
 struct Context {
     platform: KubernetesPlatform,
-    members: MemberClients,
+    members: Arc<MemberClients>,
     publisher: Publisher,
     metrics: Arc<Metrics>,
     /// The state of each cluster, by cluster UID.
@@ -87,6 +87,7 @@ struct ClusterMemory {
 pub(super) async fn run(
     args: &RunArgs,
     platform: KubernetesPlatform,
+    members: Arc<MemberClients>,
     watches: Watches,
     metrics: Arc<Metrics>,
     lease: &Lease,
@@ -95,7 +96,7 @@ pub(super) async fn run(
     let publisher = Publisher::new(client.clone(), &lease.identity, &platform.home);
     let swept = Mutex::new(Instant::now());
     let known = Mutex::default();
-    let (members, (triggers, triggered)) = (MemberClients::default(), mpsc::unbounded());
+    let (triggers, triggered) = mpsc::unbounded();
     let context = Arc::new(Context { platform, members, publisher, metrics, known, swept, triggers });
     let sweeper = context.clone();
     let sweeps = async {

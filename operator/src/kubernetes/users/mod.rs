@@ -107,7 +107,7 @@ impl UserTargets {
 struct UserController {
     client: Client,
     lifetimes: Lifetimes,
-    members: MemberClients,
+    members: Arc<MemberClients>,
     /// The logins from restored data for which a warning was already emitted, each with its cluster's UID.
     warned: Mutex<BTreeSet<(String, String)>>,
 }
@@ -121,9 +121,15 @@ impl UserController {
 }
 
 /// Runs the ConsistentUser controller. It never returns.
-pub(super) async fn run(client: Client, args: &RunArgs, lifetimes: Lifetimes, targets: &UserTargets) {
+pub(super) async fn run(
+    client: Client,
+    args: &RunArgs,
+    lifetimes: Lifetimes,
+    targets: &UserTargets,
+    members: Arc<MemberClients>,
+) {
     let (users, mut touched) = cache::custom::<ConsistentUser>(&client, args);
-    let controller = &UserController { client, lifetimes, members: MemberClients::default(), warned: Mutex::default() };
+    let controller = &UserController { client, lifetimes, members, warned: Mutex::default() };
     let mut due = BTreeMap::<ClusterKey, Instant>::new();
     let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
     let mut tick = tokio::time::interval(TICK);
