@@ -66,7 +66,8 @@ impl DamagedBatch {
                     (has_gap, is_after_gap) = (true, true);
                     continue;
                 };
-                if std::mem::take(&mut has_gap) && entry.index != summary.first_index {
+                // The summary describes only the batch's last consecutive entries, so the gap may hide earlier ones.
+                if std::mem::take(&mut has_gap) && !runs.has_predecessor_in_term(&entry) {
                     runs.interrupt(Some(entry.index));
                 }
                 last = Some((entry.index, entry.term));

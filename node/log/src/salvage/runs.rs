@@ -73,6 +73,12 @@ impl Runs {
         self.append(entry);
     }
 
+    /// Whether the current run has an entry of the same term directly before `entry`. One leader created both, so they
+    /// belong to the same log whatever was written between them.
+    pub(super) fn has_predecessor_in_term(&self, entry: &Entry) -> bool {
+        term_at(&self.current, entry.index - 1) == Some(entry.term)
+    }
+
     fn append(&mut self, mut entry: Entry) {
         self.truncate(entry.index - 1);
         if self.current.last().is_some_and(|last| last.index + 1 != entry.index) {
@@ -146,9 +152,10 @@ impl Runs {
         runs.push(std::mem::take(&mut self.current));
         let joining = runs.iter().rposition(|run| term_at(run, covered + 1).is_some());
         let mut entries = joining.map(|position| runs.remove(position)).unwrap_or_default();
-        // Discard the entries if the log's term at the checkpoint's index differs from the checkpoint's term. The
+        // Discard the entries if the log has another term at the checkpoint's index, or a lower term after it. The
         // checkpoint is then a snapshot from the leader, which supersedes this log.
-        if term_at(&entries, covered).is_some_and(|logged| logged != term) && !self.resumes_after_damage {
+        let conflicts = term_at(&entries, covered).is_some_and(|logged| logged != term) && !self.resumes_after_damage;
+        if conflicts || term_at(&entries, covered + 1).is_some_and(|logged| logged < term) {
             entries.clear();
         }
         entries.retain(|entry| entry.index > covered);

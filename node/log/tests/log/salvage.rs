@@ -278,3 +278,22 @@ fn a_missing_segment_is_a_loss_even_if_the_log_ends_within_the_entries_before_it
     disk.remove("wal-0000000000000002.seg").expect("the segment exists");
     assert!(salvage(&disk, 0, 0).loss.is_some_and(|loss| !loss.may_be_torn_write));
 }
+
+#[test]
+fn a_batch_with_two_truncations_does_not_revive_the_entries_that_the_first_replaced() {
+    let replaced = vec![Record::TruncateTo(2), append(2, 3..=6), Record::TruncateTo(4), append(3, 5..=6)];
+    let (disk, mut log) = write([vec![append(1, 1..=6)], replaced]);
+    log.seal_tail().expect("the disk works");
+    damage_entry(&disk, 2, 3);
+    for (index, term) in [(0, 0), (2, 1), (3, 2)] {
+        assert!(salvage(&disk, index, term).loss.is_some_and(|loss| !loss.may_be_torn_write), "checkpoint {index}");
+    }
+}
+
+#[test]
+fn a_snapshot_without_a_mark_supersedes_the_log_although_the_conflicting_entry_is_damaged() {
+    let (disk, _log) = write([vec![append(1, 1..=5)], vec![hard(2, 1)]]);
+    damage_entry(&disk, 1, 4);
+    let found = salvage(&disk, 4, 2);
+    assert_eq!((found.log.entries, found.loss), (vec![], None));
+}

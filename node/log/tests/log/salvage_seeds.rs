@@ -44,6 +44,13 @@ impl FollowerLog {
         Record::SnapshotMark(mark(index, self.checkpoint.term))
     }
 
+    /// The log stores neither the truncation nor the new entries that a leader's snapshot implies.
+    fn receive_snapshot(&mut self, rng: &mut SplitMix) -> Record {
+        self.diverge(self.checkpoint.index + rng.below(self.last_index() - self.checkpoint.index + 1));
+        self.extend(1 + rng.below(4));
+        self.mark_at(self.last_index())
+    }
+
     fn next_record(&mut self, rng: &mut SplitMix) -> Record {
         let unmarked = self.last_index() - self.checkpoint.index;
         match rng.below(8) {
@@ -53,12 +60,7 @@ impl FollowerLog {
             }
             1 if unmarked > 0 => self.diverge(self.checkpoint.index + rng.below(unmarked)),
             2 if unmarked > 0 => self.mark_at(self.last_index() - rng.below(unmarked)),
-            3 => {
-                // The leader sends a snapshot, so the log stores neither the truncation nor the new entries.
-                self.diverge(self.checkpoint.index + rng.below(unmarked + 1));
-                self.extend(1 + rng.below(4));
-                self.mark_at(self.last_index())
-            }
+            3 => self.receive_snapshot(rng),
             _ => self.extend(1 + rng.below(4)),
         }
     }
@@ -81,7 +83,7 @@ fn inject(disk: &mut FaultyDisk, rng: &mut SplitMix) -> String {
             format!("{name} zeroed at {block}")
         }
         _ => {
-            let offset = block + rng.below(2 * HEADER_BYTES as u64) as usize;
+            let offset = block + rng.below(4 * HEADER_BYTES as u64) as usize;
             disk.rot(name, offset, 1 << rng.below(8));
             format!("{name} changed at {offset}")
         }
@@ -97,7 +99,8 @@ fn salvage_after_one_fault_before_the_recorded_end_is_exact_or_reports_a_loss() 
         let mut follower = FollowerLog { term: 1, ..FollowerLog::default() };
         let mut numbers = (1..).map(WriteSeq);
         for _ in 0..2 + rng.below(9) {
-            let records: Vec<_> = (0..=rng.below(4) / 3).map(|_| follower.next_record(&mut rng)).collect();
+            let count = if rng.below(2) == 0 { 1 } else { 2 + rng.below(6) };
+            let records: Vec<_> = (0..count).map(|_| follower.next_record(&mut rng)).collect();
             let batch: Vec<_> = records.into_iter().zip(&mut numbers).map(|(record, seq)| (seq, record)).collect();
             log.append(&batch).expect("the disk has space");
             if rng.below(3) == 0 {
@@ -108,6 +111,10 @@ fn salvage_after_one_fault_before_the_recorded_end_is_exact_or_reports_a_loss() 
             }
         }
         log.durable_end().write(&mut disk).expect("the disk works");
+        if rng.below(4) == 0 {
+            // The member stops after it has installed the snapshot, and before it has written the mark.
+            follower.receive_snapshot(&mut rng);
+        }
         let fault = inject(&mut disk, &mut rng);
         let found = salvage_log(&mut disk, follower.checkpoint).expect("damage is not an error");
         if found.loss.is_none_or(|loss| loss.may_be_torn_write) {
