@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_raft::types::{Entry, HardState, Index, MemberId, Payload, Record, SnapshotMeta, Term};
 
 use crate::disk::Disk;
+use crate::durable_end::END_NAME;
 use crate::error::{DirectoryOwner, LogError, is_shortage};
 use crate::format::{
     BLOCK_BYTES, BatchEntries, BatchHeader, HEADER_BYTES, MetaSlot, SegmentHeader, StoredRecord, batch_len_bytes,
@@ -444,7 +445,13 @@ impl Rewrite {
         }
         // Remove any file left by a crashed attempt. If the removal fails, creating the file reports an error.
         let _ = disk.remove(&format!("{}{UNFINISHED_SUFFIX}", segment_name(self.place.segment_id)));
-        replace_log(disk, options, &self.identity, &self.place, (self.hard, &self.mark), self.entries)?;
+        let end = replace_log(disk, options, &self.identity, &self.place, (self.hard, &self.mark), self.entries)?;
+        // The acknowledged entries are now in batches after the recorded end, where damage would pass for a torn write.
+        // The member creates the first record itself, because it also proves that the registers have existed. A failure
+        // must not prevent the repair, and the member tries again once the log is open.
+        if disk.list().is_ok_and(|names| names.iter().any(|name| name == END_NAME)) {
+            let _ = end.write(disk);
+        }
         for id in self.old {
             let name = segment_name(id);
             disk.remove(&name).map_err(failed("removing", &name))?;

@@ -8,6 +8,7 @@ use bytes::BytesMut;
 use quorate_raft::types::{Entry, HardState, Record, SnapshotMeta};
 
 use crate::disk::{Disk, FileId};
+use crate::durable_end::DurableEnd;
 use crate::error::{DirectoryOwner, LogError, is_shortage};
 use crate::format::{BLOCK_BYTES, BatchEntries, HEADER_BYTES, MetaSlot, SegmentHeader, batch_len_bytes, encode_record};
 use crate::identity::Lineage;
@@ -93,7 +94,8 @@ pub(crate) fn start_segment<D: Disk>(
 const REWRITE_BATCH_BYTES: usize = 16 << 20;
 
 /// Writes a segment that supersedes all earlier segments. It contains the term and vote, a snapshot mark record that
-/// discards earlier entries, and the entries after the snapshot's index. The segment is durable on return.
+/// discards earlier entries, and the entries after the snapshot's index. The segment is durable on return. Returns the
+/// log's new end.
 pub(crate) fn replace_log<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -101,7 +103,7 @@ pub(crate) fn replace_log<D: Disk>(
     place: &SegmentStart,
     (hard, mark): (HardState, &SnapshotMeta),
     entries: Vec<Entry>,
-) -> Result<(), LogError> {
+) -> Result<DurableEnd, LogError> {
     let header = SegmentHeader {
         identity: *identity,
         segment_id: place.segment_id,
@@ -140,7 +142,8 @@ pub(crate) fn replace_log<D: Disk>(
     let (file, unfinished, _) = begin_file(disk, options, place.segment_id, segment.len() as u64, &segment, None)?;
     disk.close(file);
     disk.rename(&unfinished, &name).map_err(failed("renaming", &name))?;
-    disk.sync_dir().map_err(failed("flushing the directory after creating", &name))
+    disk.sync_dir().map_err(failed("flushing the directory after creating", &name))?;
+    Ok(DurableEnd { store: identity.store(), position: tail.seq, last_index: mark.index + entries.len() as u64 })
 }
 
 /// Writes `front` to the start of a file of at least `needed_bytes`, and flushes it. Returns the file with its

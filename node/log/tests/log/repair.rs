@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_log::faulty::{Op, Survival};
 use quorate_log::format::BLOCK_BYTES;
-use quorate_log::{Disk, FaultyDisk, Log, LogError, Repair, RepairStatus, Scrub, Scrubbed};
+use quorate_log::{Disk, FaultyDisk, Log, LogError, Repair, RepairStatus, Scrub, Scrubbed, salvage_log};
 use quorate_raft::rng::SplitMix;
-use quorate_raft::types::{Entry, Index, Record, Recovered, SnapshotMeta, WriteSeq};
+use quorate_raft::types::{Entry, Index, LogPosition, Record, Recovered, SnapshotMeta, WriteSeq};
 
 use crate::{ID, Model, entry, hard, mark, models, names_of, options, run_script};
 
@@ -369,6 +369,7 @@ fn compacted_log() -> (FaultyDisk, Model) {
         log.append(&[(WriteSeq(seq as u64 + 1), record)]).expect("appends");
     }
     log.seal_tail().expect("seals");
+    log.durable_end().write(&mut disk.clone()).expect("records");
     (disk, model)
 }
 
@@ -396,6 +397,27 @@ fn damage_to_entries_that_a_snapshot_covers_is_repaired_without_peers() {
     }
     println!("behind the mark: {renewed} repaired without others, {refused} refused");
     assert!(renewed > 12, "{renewed} repaired, {refused} refused");
+}
+
+#[test]
+fn a_loss_from_a_rewritten_log_is_detected_before_the_log_was_ever_opened() {
+    let (mut disk, model) = compacted_log();
+    disk.overwrite(&segments_of(&disk)[0], 3 * BLOCK_BYTES, &[0; 512]);
+    let mut repair = Repair::new(options(50), vec![mark(0, 0)]);
+    assert!(matches!(repair.examine(&mut disk, Some(&ID)), Ok(RepairStatus::Repairable(_))));
+    repair.write(&mut disk).expect("repairs");
+    disk.power_loss(Survival::Nothing);
+    let [name] = &segments_of(&disk)[..] else { panic!("the log was not rewritten") };
+    let (_, intact) = Log::open(disk.fork(1), options(51), Some(&ID)).expect("opens");
+    assert!(Model::of(&intact) == model);
+
+    // The segment header and the batch with the snapshot mark take one block each.
+    let len_bytes = disk.medium(name).expect("is there").len();
+    disk.overwrite(name, 2 * BLOCK_BYTES, &vec![0; len_bytes - 2 * BLOCK_BYTES]);
+    let opened = Log::open(disk.fork(2), options(52), Some(&ID)).map(|(_, found)| found.entries.len());
+    assert!(matches!(opened, Err(LogError::Corrupt { .. })), "{opened:?}");
+    let salvaged = salvage_log(&mut disk, LogPosition { term: 2, index: 14 }).expect("damage is not an error");
+    assert_eq!(salvaged.loss.map(|loss| (loss.first_index, loss.may_be_torn_write)), Some((15, false)));
 }
 
 #[test]
