@@ -2,12 +2,12 @@
 
 use clap::Args;
 
-use super::scenarios::Scenario;
+use super::scenarios::{Scenario, TABLE};
 
 #[derive(Args, Debug, Clone)]
 pub struct ScenarioSelection {
     /// Run only scenarios whose name contains one of these comma-separated words, plus setup and teardown
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', value_parser = parse_word)]
     only: Vec<String>,
     /// Divide the scenarios into N shards, and run only shard K
     #[arg(long, value_name = "K/N", value_parser = parse_shard)]
@@ -28,6 +28,14 @@ impl ScenarioSelection {
     }
 }
 
+fn parse_word(word: &str) -> Result<String, &'static str> {
+    if TABLE.iter().any(|row| row.name.contains(word)) {
+        Ok(word.to_owned())
+    } else {
+        Err("no scenario has this in its name; e2e/src/kubernetes/scenarios/mod.rs lists them")
+    }
+}
+
 fn parse_shard(text: &str) -> Result<(usize, usize), &'static str> {
     let numbers = text.split_once('/').and_then(|(number, count)| Some((number.parse().ok()?, count.parse().ok()?)));
     numbers
@@ -38,7 +46,6 @@ fn parse_shard(text: &str) -> Result<(usize, usize), &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubernetes::scenarios::TABLE;
 
     #[test]
     fn every_scenario_is_in_exactly_one_shard_and_a_scale_out_is_reverted_there() {
@@ -53,6 +60,16 @@ mod tests {
             let scales_out = names.contains(&"scale_to_five_with_the_operator_killed_midway");
             assert_eq!(scales_out, names.contains(&"scale_back_to_three"));
         }
+    }
+
+    #[test]
+    fn a_word_that_would_select_nothing_is_refused() {
+        let parses = |words| {
+            let command = ScenarioSelection::augment_args(clap::Command::new("kubernetes"));
+            command.try_get_matches_from(["kubernetes", "--only", words]).is_ok()
+        };
+        assert!(parses("scale_to_five,users"));
+        assert!(!parses("scale_to_five,usres"));
     }
 
     #[test]
