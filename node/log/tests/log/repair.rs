@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_log::faulty::{Op, Survival};
 use quorate_log::format::BLOCK_BYTES;
-use quorate_log::{Disk, FaultyDisk, Log, LogError, Repair, RepairStatus, Scrub, Scrubbed, salvage_log};
+use quorate_log::{Disk, END_NAME, FaultyDisk, Log, LogError, Repair, RepairStatus, Scrub, Scrubbed, salvage_log};
 use quorate_raft::rng::SplitMix;
 use quorate_raft::types::{Entry, Index, LogPosition, Record, Recovered, SnapshotMeta, WriteSeq};
 
@@ -418,6 +418,21 @@ fn a_loss_from_a_rewritten_log_is_detected_before_the_log_was_ever_opened() {
     assert!(matches!(opened, Err(LogError::Corrupt { .. })), "{opened:?}");
     let salvaged = salvage_log(&mut disk, LogPosition { term: 2, index: 14 }).expect("damage is not an error");
     assert_eq!(salvaged.loss.map(|loss| (loss.first_index, loss.may_be_torn_write)), Some((15, false)));
+}
+
+/// The record of the end also proves that the member's registers have existed, so only the member may create it.
+#[test]
+fn a_rewrite_creates_no_record_of_the_end_in_a_directory_that_had_none() {
+    let (mut disk, model) = compacted_log();
+    disk.remove(END_NAME).expect("the record exists");
+    disk.overwrite(&segments_of(&disk)[0], 3 * BLOCK_BYTES, &[0; 512]);
+    let mut repair = Repair::new(options(50), vec![mark(0, 0)]);
+    assert!(matches!(repair.examine(&mut disk, Some(&ID)), Ok(RepairStatus::Repairable(_))));
+    repair.write(&mut disk).expect("repairs");
+    assert_eq!(segments_of(&disk).len(), 1, "the log was not rewritten");
+    assert!(!disk.list().expect("lists").iter().any(|name| name == END_NAME));
+    let (_, found) = Log::open(disk, options(51), Some(&ID)).expect("opens");
+    assert!(Model::of(&found) == model);
 }
 
 #[test]

@@ -280,7 +280,7 @@ fn a_missing_segment_is_a_loss_even_if_the_log_ends_within_the_entries_before_it
 }
 
 #[test]
-fn a_batch_with_two_truncations_does_not_revive_the_entries_that_the_first_replaced() {
+fn damage_in_a_batch_with_two_truncations_is_reported_as_a_loss() {
     let replaced = vec![Record::TruncateTo(2), append(2, 3..=6), Record::TruncateTo(4), append(3, 5..=6)];
     let (disk, mut log) = write([vec![append(1, 1..=6)], replaced]);
     log.seal_tail().expect("the disk works");
