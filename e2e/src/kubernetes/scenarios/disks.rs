@@ -251,8 +251,10 @@ async fn filled(cluster: &Cluster, name: &str, class: &str, node: &str, path: &s
     };
     // The warning comes first, because writes continue in the log's preallocated files.
     reported("Degraded", "True").await?;
-    let refused = poll::until("a put to be refused", LIMIT, POLL, async || {
+    let refused = poll::until("puts to stay refused", LIMIT, POLL, async || {
         cluster.exec(&["/etcd-benchmark", &endpoint, "put", "--total=32", "--val-size=131072"]).await?;
+        // The first refusal can end without an expansion, when a checkpoint frees a segment of the log.
+        tokio::time::sleep(QUIET_PERIOD).await;
         put().await.err().map(|error| format!("{error:#}")).context("a put succeeded on a full volume")
     })
     .await?;
