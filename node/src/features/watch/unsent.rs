@@ -14,7 +14,7 @@ use crate::system::memory::budget::ClientAccount;
 
 /// A stream may always take this much.
 const BATCH_BYTES_MIN: usize = 64 << 10;
-/// A client always has this long to read a response.
+/// A client has this long to read a compacted response beyond the limit, unless newer ones take twice the limit.
 const GRACE: Duration = Duration::from_secs(2);
 /// One compacted revision may exceed the limit for this long, so that a client can read a large deletion.
 const EXCESS_FOR: Duration = Duration::from_secs(60);
@@ -72,7 +72,12 @@ fn excess(
         }
         let counted = largest.entry((revision, &response.first_key)).or_default();
         let added = response.bytes.saturating_sub(*counted);
-        let timeout = if newer_bytes < bytes_max { EXCESS_FOR } else { GRACE };
+        // A time limit alone would let the memory grow with the rate of writes.
+        let timeout = match newer_bytes / bytes_max.max(1) {
+            0 => EXCESS_FOR,
+            1 => GRACE,
+            _ => Duration::ZERO,
+        };
         if kept_bytes + added <= bytes_max || now < response.began + timeout {
             *counted += added;
             kept_bytes += added;
@@ -164,6 +169,14 @@ mod tests {
         assert_eq!(disconnected(&streams, 3, later), [false; 6]);
         assert_eq!(disconnected(&streams, 4, now), [false; 6]);
         assert_eq!(disconnected(&streams, 4, later), [false, true, false, false, false, false]);
+    }
+
+    #[test]
+    fn responses_beyond_twice_the_limit_get_no_time() {
+        let streams = streams([(1, 2), (2, 2), (3, 2), (4, 2), (5, 2), (6, 2)]);
+        let now = Instant::now();
+        assert_eq!(disconnected(&streams, 4, now), [false; 6]);
+        assert_eq!(disconnected(&streams, 6, now), [true, true, false, false, false, false]);
     }
 
     #[test]
