@@ -81,16 +81,16 @@ impl PeerVersions {
     /// Returns the initial version of a new cluster, based on the versions of the connected members. Returns `None` if
     /// fewer than a majority of the voters are connected.
     ///
-    /// A member that is not connected is assumed to support `unseen`.
+    /// A member that is not connected is assumed to support the version that `unseen` returns for it.
     pub fn for_new_cluster(
         &self,
         own: MemberId,
         config: &Membership,
-        unseen: ClusterVersion,
+        unseen: impl Fn(MemberId) -> ClusterVersion,
     ) -> Option<ClusterVersion> {
         let of = |id: MemberId| if id == own { Some(ClusterVersion::SUPPORTED) } else { self.of(id) };
         let connected = config.voters.iter().filter_map(|id| of(*id)).count();
-        let versions = config.members.keys().map(|id| of(*id).unwrap_or(unseen));
+        let versions = config.members.keys().map(|id| of(*id).unwrap_or_else(|| unseen(*id)));
         versions.min().filter(|_| 2 * connected > config.voters.len())
     }
 }
@@ -109,12 +109,15 @@ impl Member {
         // A former leader's proposal may have been replaced by a lower one.
         let is_settled = applied >= FIRST_RELEASE && !self.node().is_leader();
         let highest = applied.max(at_start).max(if is_settled { applied } else { self.proposed_version });
-        let is_unjoined = |id: &MemberId| self.config.members.get(id).is_some_and(|info| info.client_urls.is_empty());
         AdmissionFacts {
             version: highest.min(self.settings.version_max),
-            unjoined: self.config.voters.iter().copied().filter(is_unjoined).collect(),
+            unjoined: self.config.voters.iter().copied().filter(|id| self.is_unjoined_voter(*id)).collect(),
             dataset_id: self.overview.catalog().dataset_id(),
         }
+    }
+
+    fn is_unjoined_voter(&self, id: MemberId) -> bool {
+        self.config.voters.contains(&id) && self.config.members.get(&id).is_some_and(|info| info.client_urls.is_empty())
     }
 
     /// Proposes the version that all members support, if it is higher than the cluster version.
@@ -124,8 +127,10 @@ impl Member {
         }
         let own = self.node().id();
         let lowest = if self.needs_first_version() && now.since(self.serving_since) >= INITIAL_MEMBERS_WAIT_US {
-            // A cluster of release 0.1 can have data but no version, and its absent members are then no late founders.
-            let unseen = if self.overview.revision() <= 1 { UNSEEN_FOUNDER } else { FIRST_RELEASE };
+            // A cluster of release 0.1 can have data but no version, and an absent member that has joined it is no late
+            // founder. Data alone proves nothing, because a new cluster accepts writes if its first leader is slow.
+            let is_empty = self.overview.revision() <= 1;
+            let unseen = |id| if is_empty || self.is_unjoined_voter(id) { UNSEEN_FOUNDER } else { FIRST_RELEASE };
             versions.for_new_cluster(own, &self.config, unseen)
         } else {
             versions.lowest(own, self.config.members.keys())
@@ -162,19 +167,15 @@ mod tests {
     fn a_new_cluster_begins_at_the_lowest_version_of_its_connected_members_and_of_an_unseen_one() {
         let members = ALL.map(|id| (id, Default::default())).into();
         let config = Membership { voters: ALL.into(), members, ..Membership::default() };
-        let mut versions = PeerVersions::default();
-        assert_eq!(
-            versions.for_new_cluster(OWN, &config, UNSEEN_FOUNDER),
-            None,
-            "a minority cannot choose the version"
-        );
+        let (mut versions, unseen) = (PeerVersions::default(), |_| UNSEEN_FOUNDER);
+        assert_eq!(versions.for_new_cluster(OWN, &config, unseen), None, "a minority cannot choose the version");
         versions.connected(ALL[1], ClusterVersion::SUPPORTED);
-        assert_eq!(versions.for_new_cluster(OWN, &config, UNSEEN_FOUNDER), Some(ClusterVersion::V0_6));
+        assert_eq!(versions.for_new_cluster(OWN, &config, unseen), Some(ClusterVersion::V0_6));
         let older = versions.connected(ALL[1], ClusterVersion::V0_4);
-        assert_eq!(versions.for_new_cluster(OWN, &config, UNSEEN_FOUNDER), Some(ClusterVersion::V0_4));
+        assert_eq!(versions.for_new_cluster(OWN, &config, unseen), Some(ClusterVersion::V0_4));
         versions.disconnected(older);
         versions.connected(ALL[2], ClusterVersion::SUPPORTED);
-        assert_eq!(versions.for_new_cluster(OWN, &config, UNSEEN_FOUNDER), Some(ClusterVersion::SUPPORTED));
+        assert_eq!(versions.for_new_cluster(OWN, &config, unseen), Some(ClusterVersion::SUPPORTED));
     }
 
     /// A peer can accept an abandoned connection attempt later than the connection that replaced it. The test therefore

@@ -1,6 +1,7 @@
 //! The integration tests of this crate, linked as one binary.
 
 mod bench;
+mod first_version;
 mod rationing;
 mod replication;
 mod requests;

@@ -13,7 +13,7 @@ use quorate_raft::types::{
 };
 use quorate_raft::wire::Msg;
 use quorate_raft::{Node, Settings};
-use quorate_state::{Command, Machine, Put, StateWriter, WriteDecision};
+use quorate_state::{ClusterVersion, Command, Machine, Put, StateWriter, WriteDecision};
 
 pub const OWN: MemberId = MemberId(1);
 pub const LEADER: MemberId = MemberId(2);
@@ -84,7 +84,10 @@ impl Bench {
     pub fn new(settings: MemberSettings) -> Bench {
         let voters: BTreeSet<MemberId> = [OWN, LEADER, OTHER].into();
         let members = voters.iter().map(|id| (*id, MemberInfo::default())).collect();
-        let config = Membership { voters, members, ..Membership::default() };
+        Bench::with_config(settings, Membership { voters, members, ..Membership::default() })
+    }
+
+    pub fn with_config(settings: MemberSettings, config: Membership) -> Bench {
         let snapshot = SnapshotMeta { config, ..SnapshotMeta::default() };
         let node = Node::restart(Settings::lan(OWN), Recovered { snapshot, ..Recovered::default() }, Time(0), 1);
         let state = StateWriter::new(Machine::new());
@@ -182,6 +185,10 @@ impl Bench {
     /// The applied value of a key.
     pub fn read(&self, key: &str) -> Option<Bytes> {
         self.state.reader().view().get(key.as_bytes()).map(|kv| kv.shared_value())
+    }
+
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.state.reader().overview().cluster_version()
     }
 
     pub fn write(&mut self, token: Token, key: &str, value_bytes: usize) -> StepOutput {
