@@ -273,7 +273,9 @@ pub async fn all_volumes_lost(cluster: &Cluster) -> Result<String> {
     let mut drill = Drill::start(cluster, "wiped").await?;
     let (name, claim) = (drill.name, "wiped-backups");
     let keys = async |drill: &Drill<'_>| {
-        let listed = drill.client(&["/etcdctl", "get", "--prefix", "writer/", "-w", "json"]).await?;
+        // After the Service is created again, one DNS server can still cache its absence while another resolves it.
+        let get = ["/etcdctl", "get", "--prefix", "writer/", "-w", "json"];
+        let listed = poll::until("a read to succeed", LIMIT, POLL, async || drill.client(&get).await).await?;
         anyhow::Ok(serde_json::from_value::<Vec<Value>>(serde_json::from_str::<Value>(&listed)?["kvs"].take())?)
     };
     let saved = keys(&drill).await?;
