@@ -103,7 +103,10 @@ pub async fn build(members: usize) -> Result<()> {
     run("ip link set lo up").await?;
     // Remove the namespaces and bridge of an earlier suite in this run.
     for line in run("ip netns list").await?.lines() {
-        run(&format!("ip netns del {}", line.split(' ').next().unwrap_or_default())).await?;
+        let name = line.split(' ').next().unwrap_or_default();
+        // The kernel removes the devices of a deleted namespace later, so their names could still be in use below.
+        run(&format!("ip link del {name}a")).await?;
+        run(&format!("ip netns del {name}")).await?;
     }
     if run("ip link show").await?.contains(BRIDGE) {
         run(&format!("ip link del {BRIDGE}")).await?;
