@@ -28,12 +28,19 @@ impl ClusterVersion {
     /// The version of release 0.6. Its set of features is final.
     pub const V0_6: ClusterVersion = ClusterVersion::new(0, 6);
 
-    /// The first version after release 0.6. [`Feature::since`] must return this version for any newly added
-    /// [`Feature`].
+    /// The version of release 0.7. Its set of features is final.
     pub const V0_7: ClusterVersion = ClusterVersion::new(0, 7);
 
+    /// The first version after release 0.7. Every new log entry, peer message, format and change to the results of
+    /// applying an entry must require it.
+    pub const V0_8: ClusterVersion = ClusterVersion::new(0, 8);
+
+    /// The lowest version at which this program serves clients, and the lowest that it accepts from a peer. It is that
+    /// of the previous release. Data of a lower version is read, and then raised to this one.
+    pub const FLOOR: ClusterVersion = ClusterVersion::V0_7;
+
     /// The highest version that this program supports. A test checks that it equals the package version.
-    pub const SUPPORTED: ClusterVersion = ClusterVersion::V0_7;
+    pub const SUPPORTED: ClusterVersion = ClusterVersion::V0_8;
 }
 
 impl fmt::Display for ClusterVersion {

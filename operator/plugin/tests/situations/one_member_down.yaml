@@ -48,7 +48,7 @@ status:
     role: Leader
     ready: true
     source: Direct
-    version: 0.7.0
+    version: 0.8.0
     matchLag: 0
   - name: orders-c4mzq
     id: a2
@@ -60,7 +60,7 @@ status:
     role: Follower
     ready: true
     source: Direct
-    version: 0.7.0
+    version: 0.8.0
     matchLag: 0
   conditions:
   - type: Ready
