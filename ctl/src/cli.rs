@@ -141,7 +141,7 @@ enum CtlCommand {
     Replica(Box<ReplicaSubcommand>),
     /// Migrate from a running etcd cluster to this cluster, or back to etcd
     Migrate(Box<MigrateArgs>),
-    /// Check that this release accepts the certificates of a cluster, before an upgrade
+    /// Check certificate files, and the certificates of a running cluster
     CheckCertificates(Box<CertificateArgs>),
     /// Check a recorded history of client calls for consistency violations
     CheckHistory(check_history::HistoryArgs),

@@ -174,7 +174,6 @@ impl ConnectionArgs {
         let Some(actor) = &self.actor else { return Ok(connection) };
         let actor: AsciiMetadataValue = actor.as_bytes().escape_ascii().to_string().parse()?;
         Ok(connection.layer(InterceptorLayer::new(move |mut request: tonic::Request<()>| {
-            // Members refuse unknown headers that begin with `quorate-`, and those of 0.4 do not know this one.
             request.metadata_mut().insert("x-quorate-actor", actor.clone());
             Ok(request)
         })))

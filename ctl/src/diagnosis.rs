@@ -63,7 +63,7 @@ pub(crate) fn needs_user(error: &Error) -> bool {
 pub(crate) fn explain(error: Error) -> anyhow::Error {
     match error.reason() {
         _ if needs_user(&error) => anyhow::Error::new(error).context(USER_REQUIRED),
-        Reason::Unsupported => anyhow::Error::new(error).context("this needs a member of release 0.5 or later"),
+        Reason::Unsupported => anyhow::Error::new(error).context("this needs a Quorate member: check --endpoints"),
         _ => error.into(),
     }
 }

@@ -173,7 +173,7 @@ impl QuotaCommand {
 fn explain<T>(result: quorate_client::Result<T>) -> Result<T> {
     match result {
         Err(error) if error.status().code() == tonic::Code::Unimplemented => {
-            Err(anyhow::Error::new(error).context("quotas require all members to run release 0.4 or later"))
+            Err(anyhow::Error::new(error).context("quotas need a Quorate member: check --endpoints"))
         }
         result => Ok(result?),
     }

@@ -228,7 +228,7 @@ impl Ledger {
 /// Commits or rolls back a prepared transaction. Returns false if it is not prepared.
 async fn finish_prepared(session: &DatabaseSession, id: TransactionId, verb: &str) -> SqlResult<bool> {
     // Only the owning role can finish a prepared transaction. The owner differs from the current role if the adapter's
-    // login has changed, or if release 0.3 prepared the transaction.
+    // login has changed.
     let find = "SELECT CASE WHEN owner <> current_user THEN format('SET ROLE %I', owner) END
         FROM pg_prepared_xacts WHERE gid = $1 AND database = current_database()";
     let (client, gid) = (session.client(), gid(session, id));

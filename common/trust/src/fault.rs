@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rustls::{CertificateError, Error, OtherError};
 use x509_parser::prelude::X509Certificate;
 
-/// Names a certificate, the rule that it breaks and the remedy. Releases before 0.6 do not enforce these rules.
+/// Names a certificate, the rule that it breaks and the remedy.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ChainFault(String);
 

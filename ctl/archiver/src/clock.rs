@@ -1,8 +1,7 @@
 //! Dates the archive by one clock, the archiver's, whichever member supplies the log.
 //!
 //! The archiver cannot know which of two clocks is right. Each segment therefore records how far they differed, and a
-//! restore to a time considers both. A member before release 0.6 does not send its clock with the log, so only its
-//! times in the future are replaced.
+//! restore to a time considers both.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -62,7 +61,7 @@ impl MemberClock {
         let now_us = unix_us();
         let asked_us = now_us.saturating_sub(self.asked.elapsed().as_micros() as u64);
         let sent_us = message.now_us.saturating_add_signed(-self.skew_us);
-        if message.now_us > 0 && own_time(sent_us, asked_us) != sent_us {
+        if own_time(sent_us, asked_us) != sent_us {
             self.skew_us = message.now_us.cast_signed().saturating_sub(now_us.cast_signed());
         }
         let times = message.marks.iter_mut().flat_map(|mark| [&mut mark.committed_us, &mut mark.complete_us]);

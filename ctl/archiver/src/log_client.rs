@@ -57,9 +57,9 @@ fn of_client(error: &quorate_client::Error) -> RepositoryError {
         (Reason::Unauthenticated | Reason::PermissionDenied, _) => {
             AccessDenied.error(format!("{error}: connect as a user with the root role, or connect to the admin port"))
         }
-        (Reason::Unsupported, _) => Unsupported.error(format!(
-            "reading the log needs release 0.3 and cluster version 0.2 or later: finish the upgrade ({error})"
-        )),
+        (Reason::Unsupported, _) => {
+            Unsupported.error(format!("reading the log needs a Quorate member: check the endpoints ({error})"))
+        }
         (_, Code::OutOfRange) => LogGap.error(error.message()),
         (_, Code::Aborted) => LogDiverged.error(error.message()),
         _ => ClusterUnavailable.error(error.to_string()),

@@ -94,8 +94,7 @@ impl Archiver {
             Some(name) => folder.segment(name).await.ok(),
             None => None,
         };
-        // Archivers before release 0.7 do not mark a clean stop, and an upgrade must not pause the archive.
-        if last.as_ref().is_some_and(|last| last.is_last || last.next_within_us == 0) {
+        if last.as_ref().is_some_and(|last| last.is_last) {
             return Ok(());
         }
         let pause_us = last.map_or(micros(self.options.idle_interval()), |last| last.next_within_us);

@@ -128,8 +128,8 @@ export async function startMembers(names, flags = []) {
   );
   for (const { url } of members) {
     await eventually(
-      "cluster version 0.4",
-      async () => (await (await fetch(`${url}/version`)).json()).quorateCluster >= "0.4",
+      "the cluster version",
+      async () => (await (await fetch(`${url}/version`)).json()).quorateCluster >= "0.7",
     );
   }
   return members;

@@ -78,8 +78,7 @@ pub struct EtcdSite {
     pub corrupt_member: Option<u64>,
     /// Whether etcd has the NOSPACE alarm.
     pub is_full: bool,
-    /// Whether the replay lease exists. The process that writes to etcd renews it. Release 0.4 takes this lease, but
-    /// makes no claim.
+    /// Whether the replay lease exists. The process that writes to etcd renews it.
     pub has_replayer: bool,
 }
 

@@ -73,8 +73,9 @@ impl FollowError {
             Reason::Unauthenticated | Reason::PermissionDenied => {
                 FollowReason::AccessDenied.error(format!("{}: {login}", named(message)))
             }
-            Reason::Unsupported => FollowReason::Unsupported
-                .error(format!("{side}: expected a Quorate cluster at cluster version 0.4 or later ({error})")),
+            Reason::Unsupported => {
+                FollowReason::Unsupported.error(format!("{side}: expected a Quorate cluster ({error})"))
+            }
             _ if error.is_transient() => unavailable.error(named(&error.to_string())),
             _ => FollowReason::Failed.error(named(&error.to_string())),
         }

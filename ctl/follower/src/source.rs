@@ -138,7 +138,7 @@ impl LogSource {
 fn supported(base: ArchivedBase) -> Result<ArchivedBase, FollowError> {
     if base.mark.data_hash == 0 {
         return Err(FollowReason::Unsupported.error(format!(
-            "source: the base backup at revision {} was archived before release 0.4: upgrade the source and its archiver, and wait for a new base backup",
+            "source: the base backup at revision {} was archived before release 0.4: wait until the source's archiver has stored a new base backup",
             base.mark.revision
         )));
     }

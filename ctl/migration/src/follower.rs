@@ -44,7 +44,7 @@ enum Delivery {
     Accepted,
     /// The replica's position had changed, so the changes must be built again.
     Outdated,
-    /// A change does not fit into a log entry. A leader of release 0.4 limits entries to its `--max-request-bytes`.
+    /// A change does not fit into a log entry.
     TooLarge(FollowError),
 }
 

@@ -67,7 +67,7 @@ impl SideErrors for ClusterKind {
                  etcd's in --source-user"
             }
             (ClusterKind::Quorate, FollowReason::Unsupported) => {
-                "; --endpoints must name a Quorate cluster at version 0.4 or later, and --source-endpoints must name etcd"
+                "; --endpoints must name a Quorate cluster, and --source-endpoints must name etcd"
             }
             _ => "",
         };

@@ -34,7 +34,7 @@ impl Printout {
 fn explain(error: quorate_client::Error) -> anyhow::Error {
     if error.reason() == Reason::Unsupported {
         return anyhow::Error::new(error)
-            .context("this endpoint does not report usage: use a member of release 0.4 or later");
+            .context("this endpoint does not report usage: set --endpoints to a Quorate member");
     }
     error.into()
 }

@@ -1,4 +1,4 @@
-//! `check-certificates`: applies this release's trust policy to certificate files and to members of any release.
+//! `check-certificates`: applies the trust policy to certificate files and to the certificates of running members.
 
 mod verdicts;
 

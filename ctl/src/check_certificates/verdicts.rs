@@ -1,6 +1,6 @@
-//! Decides whether a certificate works with this release.
+//! Decides whether a certificate meets the trust policy.
 
-use quorate_trust::{ChainFault, Purpose, TrustEffect, TrustStore, common_name, former_common_name};
+use quorate_trust::{ChainFault, Purpose, TrustEffect, TrustStore};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{CertificateError, Error};
 
@@ -71,7 +71,6 @@ impl CertificateVerdict {
             Holder::Server => (&[Purpose::Server], "--cacert"),
             Holder::Peer => (&[Purpose::Server, Purpose::Client], "--peer-cacert"),
         };
-        let [before, after] = [former_common_name(leaf), common_name(leaf)].map(Option::unwrap_or_default);
         match purposes.iter().try_for_each(|purpose| trusted.verify(leaf, intermediates, *purpose, now)) {
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
                 CertificateVerdict::Failed(format!("no trusted CA has signed the certificate: name its CA with {flag}"))
@@ -79,9 +78,6 @@ impl CertificateVerdict {
             Err(error) => CertificateVerdict::Failed(
                 ChainFault::of(&error).map_or_else(|| error.to_string(), ToString::to_string),
             ),
-            Ok(()) if holder != Holder::Server && before != after => CertificateVerdict::Failed(format!(
-                "the name is {after:?}, but {before:?} in releases before 0.6: reissue it with one common name in UTF-8"
-            )),
             Ok(()) => CertificateVerdict::Accepted,
         }
     }

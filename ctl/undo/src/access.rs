@@ -30,14 +30,8 @@ impl CallerAccess {
     /// Returns the enforced rate limits that can count the caller's puts.
     pub(crate) async fn write_rates(&self) -> Result<Vec<WriteRate>> {
         let stub = |via| QuotasClient::new(via).max_decoding_message_size(usize::MAX);
-        let listed = match self
-            .client
-            .call_read(|via| async move { stub(via).list(ListQuotasRequest::default()).await })
-            .await
-        {
-            Err(error) if error.reason() == Reason::Unsupported => return Ok(Vec::new()),
-            listed => listed?.quotas,
-        };
+        let list = |via| async move { stub(via).list(ListQuotasRequest::default()).await };
+        let listed = self.client.call_read(list).await?.quotas;
         let (mut rates, mut is_root) = (Vec::new(), None::<bool>);
         for quota in listed.into_iter().filter_map(|status| status.quota).filter(|quota| !quota.report_only) {
             let prefixes = quota.users.is_empty().then_some(&quota.prefixes[..]);

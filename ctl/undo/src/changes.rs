@@ -26,9 +26,6 @@ pub const FIRST_CHANGE: i64 = 2;
 /// If the earliest and latest possible time of a write are further apart than this, its time is treated as unknown. A
 /// point-in-time restore uses the same limit.
 pub const UNCERTAINTY_MAX_US: u64 = 10_000_000;
-/// The number of members to try before concluding that the History service is unsupported. During an upgrade, only some
-/// members have it.
-const MEMBERS_TRIED_MAX: usize = 7;
 
 /// The state of one pass over a span of revisions.
 #[derive(Debug)]
@@ -80,23 +77,17 @@ fn now_us() -> u64 {
 /// How far a member's clock is ahead of this machine's, or 0 if the duration of the call can explain the difference.
 fn skew_us(response: &ChangesResponse, asked_us: u64) -> i64 {
     let skew_us = response.now_us.cast_signed() - response.now_us.max(asked_us).min(now_us()).cast_signed();
-    if response.now_us > 0 && skew_us.unsigned_abs() > UNCERTAINTY_WARNING_US { skew_us } else { 0 }
+    if skew_us.unsigned_abs() > UNCERTAINTY_WARNING_US { skew_us } else { 0 }
 }
 
 impl LiveChanges {
     async fn call(&self, request: &ChangesRequest) -> Result<ChangesResponse> {
-        let mut tried = 0;
-        let response = loop {
-            tried += 1;
-            match call_history(&self.client, request, self.is_on_replica).await {
-                Err(error) if error.reason() != Reason::Unsupported => return Err(error.into()),
-                Err(_) if tried < MEMBERS_TRIED_MAX => self.client.connection().fail_over(),
-                result => {
-                    break result.context(
-                        "the `history` and `undo` commands need a member of release 0.4 or later: upgrade the cluster",
-                    )?;
-                }
+        let response = match call_history(&self.client, request, self.is_on_replica).await {
+            Err(error) if error.reason() == Reason::Unsupported => {
+                return Err(error)
+                    .context("the `history` and `undo` commands need a Quorate member: check --endpoints");
             }
+            response => response?,
         };
         ensure!(
             self.head.history.is_none() || is_same_history(&self.head, &response),
@@ -231,10 +222,10 @@ impl<'a> ChangeReader<'a> {
         if let Err(error) = live.refresh().await {
             live.is_on_replica = error.downcast_ref().map(quorate_client::Error::reason) == Some(Reason::Replica);
             live.others.exclude_all();
-            // A replica of release 0.4 refuses the second attempt too, and the first error explains that better.
-            if !accepts_replica || !live.is_on_replica || live.refresh().await.is_err() {
+            if !accepts_replica || !live.is_on_replica {
                 return Err(error);
             }
+            live.refresh().await?;
             note(
                 "warning: this cluster is a replica: it may lack recent changes, and shows the times at which it applied them",
             );

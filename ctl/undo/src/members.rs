@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use futures::future::join_all;
-use quorate_client::{Client, ClientConfig, Reason};
+use quorate_client::{Client, ClientConfig};
 use quorate_process::note;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
@@ -60,7 +60,7 @@ fn merge(changes: &mut RevisionChanges, other: &RevisionChanges) {
 fn skew_between(main: &ChangesResponse, other: &ChangesResponse, elapsed: Duration) -> i64 {
     let later_us = other.now_us.cast_signed() - main.now_us.cast_signed();
     let skew_us = later_us - later_us.clamp(0, elapsed.as_micros() as i64);
-    if main.now_us.min(other.now_us) > 0 && skew_us.unsigned_abs() > UNCERTAINTY_WARNING_US { skew_us } else { 0 }
+    if skew_us.unsigned_abs() > UNCERTAINTY_WARNING_US { skew_us } else { 0 }
 }
 
 /// Whether both responses number their revisions alike. The dataset ID is not compared, because the cluster's first
@@ -179,8 +179,6 @@ impl OtherMembers {
                     answers.push(answer);
                     kept.push((url, client));
                 }
-                // A member before release 0.4 records no times or users.
-                Err(error) if error.downcast_ref().map(quorate_client::Error::reason) == Some(Reason::Unsupported) => {}
                 Err(error) => warn(&url, &error),
             }
         }

@@ -131,8 +131,7 @@ fn session_settings_roles_and_locks_do_not_leak_to_the_next_caller() {
     assert_eq!(shop.settled_sales(), ["apple"]);
     assert_eq!(shop.postgres.sql("SELECT string_agg(author, ' ') FROM notes"), "tenant tenant");
 
-    // The adapter can commit a prepared transaction that another role owns. In release 0.3, the role that a statement
-    // had set became the owner.
+    // The adapter can commit a prepared transaction that another role owns.
     let (id, to) = ("1f.1.1".to_owned(), request(&shop, 1).to);
     let gid = format!("quorate:{:x}:{id}", to.unwrap().cluster_id);
     shop.postgres.sql(&format!("BEGIN; SET LOCAL ROLE tenant; DELETE FROM notes; PREPARE TRANSACTION '{gid}'"));

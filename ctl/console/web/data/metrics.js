@@ -74,7 +74,6 @@ export function parseSample(text) {
     leaderSilenceSeconds: total("quorate_heartbeat_age_seconds"),
     failovers: total("quorate_failovers_total"),
     lastFailoverSeconds: total("quorate_last_failover_seconds"),
-    /** Empty before release 0.4. */
     members: all("quorate_member_info").map(({ labels }) => ({
       id: labels.member_id ?? "",
       name: labels.member ?? "",
@@ -97,7 +96,7 @@ export function parseSample(text) {
     watchers: total("quorate_watchers"),
     connections: total("quorate_client_connections"),
     inDoubt: total("quorate_transactions_in_doubt"),
-    /** The member's diagnosis of the cluster, without its texts. Undefined before release 0.6. */
+    /** The member's diagnosis of the cluster, without its texts. Undefined if the member exports none. */
     findings: metrics.has("quorate_health") ? all("quorate_finding").map(findingOf) : undefined,
     reads: total("grpc_server_handled_total", ofMethods(READS)),
     writes: total("grpc_server_handled_total", ofMethods(WRITES)),

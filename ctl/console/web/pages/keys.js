@@ -1,6 +1,5 @@
 // The key browser: the children of a prefix with their sizes, and the selected key.
 
-import { Code, hasCode } from "../data/api.js";
 import { prefixRange } from "../data/bytes.js";
 import { h } from "../ui/dom.js";
 import { count, integer, percent, size } from "../ui/format.js";
@@ -161,16 +160,14 @@ export function keys(context) {
   const request = { prefix, order, grouping, separator, start, limit: PAGE_ROWS };
   const sizes =
     value === "flat" ? undefined : poll(JSON.stringify(request), 2000, () => monitor.call("sizes", request));
-  const isSupported = !hasCode(sizes?.error, Code.Unimplemented);
-  const listing =
-    sizes && isSupported
-      ? polled(sizes, (result) => [
-          result.isStale && localReadNotice(),
-          result.isRestricted && notice("idle", "These figures cover only the keys that you may read."),
-          totals(result),
-          sizeTable(context, prefix, result),
-        ])
-      : [!isSupported && notice("idle", "Sizes need members of release 0.4 or later."), flatList(context, prefix)];
+  const listing = sizes
+    ? polled(sizes, (result) => [
+        result.isStale && localReadNotice(),
+        result.isRestricted && notice("idle", "These figures cover only the keys that you may read."),
+        totals(result),
+        sizeTable(context, prefix, result),
+      ])
+    : flatList(context, prefix);
   return [
     h(
       "div.toolbar",
@@ -188,7 +185,7 @@ export function keys(context) {
           "header",
           {},
           ancestors(context, prefix, separator || "/"),
-          sizes && isSupported && choice(context, "Order", "order", ORDERS),
+          sizes && choice(context, "Order", "order", ORDERS),
         ),
         listing,
       ),

@@ -124,7 +124,7 @@ export function prefixField(label, bytes, linkTo) {
 function failure(error) {
   if (hasCode(error, Code.PermissionDenied))
     return empty("Permission denied", "The console's credentials do not allow this request.");
-  if (hasCode(error, Code.Unimplemented)) return empty("Not supported", "This needs members of a later release.");
+  if (hasCode(error, Code.Unimplemented)) return empty("Not supported", "The endpoint does not serve this request.");
   return empty("Not available", `The console keeps trying. The last error was: ${error.message}`);
 }
 

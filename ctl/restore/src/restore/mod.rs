@@ -8,7 +8,6 @@
 mod replay;
 mod retry;
 mod review;
-mod target;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,7 +26,7 @@ use quorate_proto::mvccpb;
 use quorate_proto::quorate::v1::register_client::RegisterClient;
 use quorate_proto::quorate::v1::restore_client::RestoreClient;
 use quorate_proto::quorate::v1::{
-    InstallRequest, KeyChanges, ReadRegisterRequest, RestoreTarget, StageRequest, StageResponse, WriteRegisterRequest,
+    InstallRequest, KeyChanges, ReadRegisterRequest, RestoreTarget, StageRequest, WriteRegisterRequest,
 };
 use quorate_state::auth::AuthImage;
 use quorate_state::restore::SourceLabel;
@@ -150,10 +149,7 @@ pub async fn restore(
             (revision, review.changes)
         }
         None => {
-            ensure!(
-                !options.dry_run,
-                "--dry-run is not supported, because the target is etcd or is below cluster version 0.2"
-            );
+            ensure!(!options.dry_run, "--dry-run is not supported, because the target is etcd");
             warnings.extend(leave_users_behind(file.auth())?);
             warnings.push(replay::WARNING.to_owned());
             (replay::replay(&channel, &live_keys, options, count_sent).await?, Vec::new())
@@ -172,33 +168,28 @@ async fn grant_upload(channel: &Connection) -> Result<i64> {
     if let Some(id) = granted.await? {
         return Ok(id);
     }
-    // The CORRUPT alarm blocks ordinary lease grants, so request the lease through `Stage`. Members of release 0.3
-    // ignore `grant_ttl`, and then fail because the lease does not exist.
+    // The CORRUPT alarm blocks ordinary lease grants, so request the lease through `Stage`.
     let upload = (RandomState::new().hash_one(0) >> 1).cast_signed().max(1);
     let request = StageRequest { upload, grant_ttl: UPLOAD_TTL_SECONDS, ..StageRequest::default() };
-    with_retries(async || RestoreClient::new(channel.clone()).stage(request.clone()).await).await.context(
-        "the CORRUPT alarm is raised, and the upload cannot begin; below cluster version 0.4, first run `quoratectl alarm disarm`",
-    )?;
+    with_retries(async || RestoreClient::new(channel.clone()).stage(request.clone()).await)
+        .await
+        .context("the CORRUPT alarm is raised, and the upload cannot begin")?;
     Ok(upload)
 }
 
-/// Returns the warning to show when the target cluster cannot restore the backup's users and roles.
+/// Returns the warning that the backup's users and roles are not restored into etcd.
 ///
 /// # Errors
 /// Fails if the backup has authentication enabled, because its keys would lose their protection.
 fn leave_users_behind(image: &AuthImage) -> Result<Option<String>> {
     ensure!(
         !image.is_enabled,
-        "the backup has authentication enabled, but the target cannot restore users because it is etcd or below cluster \
-         version 0.3, so nothing was restored: upgrade the target, or, if it is etcd, restore the file with etcd's own tools"
+        "the backup has authentication enabled, but users cannot be restored into etcd, so nothing was restored: restore \
+         the file with etcd's own tools"
     );
     let (users, roles) = (image.users.len(), image.roles.len());
     Ok((!image.is_empty()).then(|| {
-        format!(
-            "{} and {} were not restored: that needs cluster version 0.3",
-            counted(users, "user"),
-            counted(roles, "role")
-        )
+        format!("{} and {} were not restored: the target is etcd", counted(users, "user"), counted(roles, "role"))
     }))
 }
 
@@ -228,29 +219,18 @@ struct Upload<'a> {
 
 impl Upload<'_> {
     /// Uploads and installs the backup. Returns the new revision and the effects of the restore, or `None` if the
-    /// cluster does not support installing a backup.
+    /// target is etcd.
     async fn run(
         &self,
         live_keys: &LiveKeys<'_>,
         sent: &mut impl FnMut(usize),
     ) -> Result<Option<(i64, RestoreReview)>> {
-        let Some(opened) = self.open().await? else { return Ok(None) };
-        let is_older_target = opened.target.is_none();
-        let target = match opened.target {
-            Some(target) => target,
-            None => target::describe_older_target(&self.channel).await?,
-        };
-        let (extension, auth, options) = (self.file.extension(), self.file.auth(), self.options);
-        let no_users = AuthImage::default();
-        let accepted = if opened.accepts_auth { auth } else { &no_users };
-        let mut review =
-            RestoreCase { extension, auth: accepted, target: &target, is_older_target, options }.review()?;
-        if !opened.accepts_auth {
-            review.warnings.extend(leave_users_behind(auth)?);
-        }
+        let Some(target) = self.open().await? else { return Ok(None) };
+        let (extension, options) = (self.file.extension(), self.options);
+        let mut review = RestoreCase { extension, auth: self.file.auth(), target: &target, options }.review()?;
         let (parts, compared) = self.stage_parts(live_keys, &mut review, sent).await?;
         // Read the target's state again, because clients may have written keys and granted leases during the upload.
-        let target = self.open().await?.and_then(|opened| opened.target).unwrap_or(target);
+        let target = self.open().await?.unwrap_or(target);
         let (source, keys) = (live_keys.source(), live_keys.key_count() as u64);
         review.add_data(&target, keys, compared, extension.registers.len());
         review.add_endings(&target);
@@ -276,25 +256,26 @@ impl Upload<'_> {
         Ok(Some((installed.revision, review)))
     }
 
-    /// Uploads the empty part 0, which also renews the upload's lease. Returns `None` if the cluster does not support
-    /// uploads.
-    async fn open(&self) -> Result<Option<StageResponse>> {
+    /// Uploads the empty part 0, which also renews the upload's lease. Returns the target's state, or `None` if the
+    /// target is etcd.
+    async fn open(&self) -> Result<Option<RestoreTarget>> {
         let request = StageRequest { upload: self.lease, ..StageRequest::default() };
-        with_retries(async || match RestoreClient::new(self.channel.clone()).stage(request.clone()).await {
-            Err(refused) if refused.code() == Code::Unimplemented => Ok(Response::new(None)),
-            other => other.map(|response| response.map(Some)),
-        })
-        .await
+        let opened =
+            with_retries(async || match RestoreClient::new(self.channel.clone()).stage(request.clone()).await {
+                Err(refused) if refused.code() == Code::Unimplemented => Ok(Response::new(None)),
+                other => other.map(|response| response.map(Some)),
+            });
+        opened.await?.map(|opened| opened.target.context("the member did not describe its cluster")).transpose()
     }
 
     /// Uploads the parts and returns how many there are, including part 0. Also returns how the backup's keys differ
-    /// from the cluster's keys, if every member reported the differences.
+    /// from the cluster's keys.
     async fn stage_parts(
         &self,
         live_keys: &LiveKeys<'_>,
         review: &mut RestoreReview,
         sent: &mut impl FnMut(usize),
-    ) -> Result<(u64, Option<KeyChanges>)> {
+    ) -> Result<(u64, KeyChanges)> {
         let client = &RestoreClient::new(self.channel.clone());
         let requests = self.metadata_parts(review).into_iter().map(Ok).chain(key_parts(live_keys));
         let mut staged = stream::iter((1..).zip(requests))
@@ -304,14 +285,13 @@ impl Upload<'_> {
                 anyhow::Ok((request.keys.len(), response))
             })
             .buffer_unordered(CONCURRENT_REQUESTS);
-        let (mut parts, mut compared) = (1, Some(KeyChanges::default()));
+        let (mut parts, mut compared) = (1, KeyChanges::default());
         while let Some((keys, response)) = staged.try_next().await.context("the upload failed; nothing was restored")? {
             parts += 1;
             review.warnings.extend(response.warnings);
-            compared = compared.zip(response.key_changes).map(|(sum, part)| KeyChanges {
-                created: sum.created + part.created,
-                replaced: sum.replaced + part.replaced,
-            });
+            let KeyChanges { created, replaced } = response.key_changes.unwrap_or_default();
+            compared.created += created;
+            compared.replaced += replaced;
             sent(keys);
         }
         Ok((parts, compared))

@@ -1,8 +1,8 @@
-//! Restores by writing each key again. This is the fallback for etcd and for clusters below version 0.2.
+//! Restores into etcd, which cannot install a backup, by writing each key again.
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use quorate_backup::LiveKeys;
@@ -13,14 +13,12 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response as AnswerOf;
-use quorate_proto::quorate::v1::BumpRevisionRequest;
-use quorate_proto::quorate::v1::restore_client::RestoreClient;
 use quorate_state::KeyValue;
 
 use super::retry::{CONCURRENT_REQUESTS, with_retries};
 use super::{RestoreOptions, batches, count_keys};
 
-pub const WARNING: &str = "the target is etcd or below cluster version 0.2, so the keys were written again: their revisions \
+pub const WARNING: &str = "the target is etcd, so the keys were written again: their revisions \
     and versions are new, the incarnation is unchanged, and settings, registers and transactions were not restored";
 
 /// The default limit of operations in one transaction.
@@ -42,7 +40,7 @@ pub async fn replay(
 ) -> Result<i64> {
     let distance = options.bump_revision.unwrap_or(BUMP_REVISION);
     if distance > 0 {
-        bump(channel, living.revision().saturating_add_unsigned(distance)).await?;
+        require_revision(channel, living.revision().saturating_add_unsigned(distance)).await?;
     }
     let (leases, mut leased, mut revision) = (&living.leases(), Vec::new(), 0);
     let unleased = living.keys().filter_map(|kv| match kv {
@@ -77,16 +75,13 @@ fn put(kv: KeyValue) -> pb::PutRequest {
     pb::PutRequest { key: kv.copy_key(), value: kv.shared_value(), lease: kv.lease(), ..Default::default() }
 }
 
-async fn bump(channel: &Connection, revision: i64) -> Result<()> {
-    // An earlier, interrupted restore may already have raised the revision.
-    if count_keys(channel).await?.header.is_some_and(|header| header.revision >= revision) {
-        return Ok(());
-    }
-    let client = RestoreClient::new(channel.clone());
-    let bumped = with_retries(async || client.clone().bump_revision(BumpRevisionRequest { revision }).await).await;
-    bumped
-        .map(drop)
-        .context("cannot raise the revision; to skip this step, use --bump-revision 0 and then restart all clients")
+/// Fails if etcd is below `revision`, because etcd has no call that raises its revision.
+async fn require_revision(channel: &Connection, revision: i64) -> Result<()> {
+    ensure!(
+        count_keys(channel).await?.header.is_some_and(|header| header.revision >= revision),
+        "cannot raise the revision of etcd; to skip this step, use --bump-revision 0 and then restart all clients"
+    );
+    Ok(())
 }
 
 async fn grant(channel: Connection, id: i64, ttl: i64) -> Result<()> {

@@ -1,8 +1,5 @@
 //! Decides which users, roles and settings of a backup are restored into a running cluster, and describes the effects.
 //! It does no I/O.
-//!
-//! The restoring program makes this decision, so that it also holds for members of release 0.3 and
-//! needs no cluster version.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +8,13 @@ use bytes::Bytes;
 use quorate_backup::{BackupExtension, BackupOrigin, users_warning};
 use quorate_proto::quorate::v1::{KeyChanges, RestoreTarget};
 use quorate_state::auth::AuthImage;
-use quorate_state::restore::{
-    UNCONFIRMED_PARTICIPANT, is_portable_setting, is_trust_setting, unconfirm_participants, unconfirmed_warning,
-};
+use quorate_state::restore::{is_portable_setting, is_trust_setting, unconfirm_participants, unconfirmed_warning};
 use quorate_units::counted;
 
 use super::RestoreOptions;
-use super::target::FIRST_REVISION;
+
+/// The revision of a store that has never been written to.
+const FIRST_REVISION: i64 = 1;
 
 /// A backup and the cluster that is to receive it.
 #[derive(Clone, Copy, Debug)]
@@ -25,9 +22,6 @@ pub struct RestoreCase<'a> {
     pub extension: &'a BackupExtension,
     pub auth: &'a AuthImage,
     pub target: &'a RestoreTarget,
-    /// Whether the target runs release 0.3, whose members reject the setting that marks a transaction participant as
-    /// unconfirmed.
-    pub is_older_target: bool,
     pub options: RestoreOptions,
 }
 
@@ -160,9 +154,8 @@ impl RestoreCase<'_> {
         if !self.options.confirm_participants {
             unconfirm_participants(&mut missing);
         }
-        let mut added: BTreeMap<_, _> = missing.iter().map(|(name, value)| (text(name), text(value))).collect();
+        let added: BTreeMap<_, _> = missing.iter().map(|(name, value)| (text(name), text(value))).collect();
         review.warnings.extend(unconfirmed_warning(added.keys().map(String::as_str)));
-        added.retain(|name, _| !(self.is_older_target && name.starts_with(UNCONFIRMED_PARTICIPANT)));
         let shown = added.iter().filter(|(name, _)| !is_trust_setting(name));
         review
             .changes
@@ -172,19 +165,15 @@ impl RestoreCase<'_> {
 }
 
 impl RestoreReview {
-    /// Adds the effects on keys and registers. `compared` is `None` if a member did not compare the backup's keys with
-    /// its own keys.
-    pub fn add_data(&mut self, target: &RestoreTarget, keys: u64, compared: Option<KeyChanges>, registers: usize) {
-        let line = match compared {
-            Some(KeyChanges { created, replaced }) => {
-                let existing = keys.saturating_sub(created);
-                let (equal, kept) = (existing.saturating_sub(replaced), target.keys.saturating_sub(existing));
-                format!(
-                    "keys: {created} created, {replaced} replaced, {equal} already equal, {kept} kept that are not in the backup"
-                )
-            }
-            None => format!("keys: {keys} created or replaced"),
-        };
+    /// Adds the effects on keys and registers.
+    pub fn add_data(&mut self, target: &RestoreTarget, keys: u64, compared: KeyChanges, registers: usize) {
+        let KeyChanges { created, replaced } = compared;
+        let existing = keys.saturating_sub(created);
+        let equal = existing.saturating_sub(replaced);
+        let kept = target.keys.saturating_sub(existing);
+        let line = format!(
+            "keys: {created} created, {replaced} replaced, {equal} already equal, {kept} kept that are not in the backup"
+        );
         let registers = (registers > 0).then(|| format!("registers: {registers} written"));
         self.changes.splice(..0, [line].into_iter().chain(registers));
     }
@@ -250,7 +239,7 @@ mod tests {
         let user = UserRecord { password: None, roles: ["root".into()].into(), tokens_from: 0 };
         let users = ["leaver", "root"].map(|name| (name.into(), user.clone())).into();
         let auth = AuthImage { is_enabled: true, users, ..AuthImage::default() };
-        RestoreCase { extension: &extension, auth: &auth, target, is_older_target: false, options }.review()
+        RestoreCase { extension: &extension, auth: &auth, target, options }.review()
     }
 
     #[test]

@@ -121,9 +121,11 @@ async fn a_restored_multi_cluster_backup_is_transactionally_consistent() {
 #[test]
 fn a_multi_cluster_backup_stores_nothing_if_one_source_cluster_is_unusable() {
     let (current, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
-    let held = Testbed::start(1, &["--max-cluster-version=0.1"]);
+    let mut stopped = Testbed::start(1, &[]);
+    stopped.members[0].kill();
     assert_eq!(rig.run(&cut_of([&current, &current]))["reason"], "InvalidConfiguration");
-    let report = rig.run(&cut_of([&current, &held]));
-    assert!(report["reason"] == "Unsupported" && report["message"].as_str().unwrap().contains("cluster b"), "{report}");
+    let report = rig.run(&cut_of([&current, &stopped]));
+    assert_eq!(report["reason"], "ClusterUnavailable", "{report}");
+    assert!(report["message"].as_str().unwrap().contains("cluster b"), "{report}");
     assert!(rig.objects("").is_empty());
 }

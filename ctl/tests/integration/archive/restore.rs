@@ -128,12 +128,10 @@ async fn the_archiver_continues_in_a_new_backup_history_after_the_cluster_is_res
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: `cargo xtask test slow`"]
-async fn archiving_starts_once_the_cluster_version_allows_it_and_continues_across_an_upgrade() {
-    let (mut cluster, rig) = (Testbed::start(1, &["--max-cluster-version=0.1"]), ArchiveRig::new());
+async fn archiving_continues_while_the_cluster_version_rises() {
+    let (mut cluster, rig) = (Testbed::start(1, &["--max-cluster-version=0.7"]), ArchiveRig::new());
     let (client, archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), "--max-lag 1s"));
-    archiver.wait_for_error("Unsupported");
-    assert!(rig.objects("/log/").is_empty());
-    for minor in [2, 3, 4] {
+    for minor in [7, 8] {
         let member = &mut cluster.members[0];
         member.kill();
         *member.flags.last_mut().unwrap() = format!("--max-cluster-version=0.{minor}");

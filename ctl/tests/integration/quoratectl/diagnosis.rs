@@ -105,29 +105,6 @@ fn endpoints_of_different_clusters_are_not_healthy_and_a_blocking_key_is_named()
 }
 
 #[test]
-#[ignore = "slow: `cargo xtask test slow`"]
-fn a_refusal_names_the_member_that_has_never_started() {
-    let mut cluster = Testbed::configure(3, "http", &["--bcrypt-cost=4"]);
-    cluster.members[1].flags.push("--max-cluster-version=0.1".to_owned());
-    cluster.members[0].start();
-    cluster.members[1].start();
-    let cause = format!("{} has never started", cluster.members[2].name);
-    finds(&cluster, "echo pw | quoratectl user add root", 1, &["needs cluster version", "supports only 0.1", &cause]);
-}
-
-#[test]
-fn no_peer_is_examined_below_cluster_version_0_5() {
-    let mut cluster = Testbed::configure(3, "http", &[]);
-    cluster.members[2].flags.push("--max-cluster-version=0.4".to_owned());
-    let mut cluster = cluster.launch();
-    let status = format!("quoratectl --endpoints {} status", cluster.members[0].client_url);
-    let [second, third] = [1, 2].map(|at| format!("{} was not examined", cluster.members[at].name));
-    finds(&cluster, &status, 0, &["healthy", &second, &third]);
-    cluster.members[2].kill();
-    finds(&cluster, &status, 1, &["WARNING MemberDown", &second]);
-}
-
-#[test]
 #[ignore = "needs strace: `cargo xtask test tools`"]
 fn a_member_with_a_slow_disk_is_named() {
     let mut cluster = Testbed::configure(3, "http", &[]);

@@ -146,26 +146,22 @@ async fn put_for(url: &str, name: &str) -> Result<(), tonic::Status> {
 }
 
 #[tokio::test]
-async fn history_and_undo_name_the_person_behind_the_admin_port_from_cluster_version_0_5() {
+async fn history_and_undo_name_the_person_behind_the_admin_port() {
     let users = "quoratectl --user root:p history a/ --prefix | grep -o '[a-z]* (admin port)'";
     let undo = |flags: &str| format!("quoratectl --user root:p undo a/ --prefix --revision 2-3 --dry-run {flags}");
-    let [older, current] = ["0.4", "0.5"]
-        .map(|version| Testbed::start(1, &["--bcrypt-cost=4", &format!("--max-cluster-version={version}")]));
-    for cluster in [&older, &current] {
-        enable_auth(cluster).await;
-        put_for(&cluster.members[0].client_url, "ann").await.expect_err("the header is no login");
-        for name in ["ann", "writer"] {
-            put_for(&cluster.members[0].admin_url, name).await.unwrap();
-        }
+    let cluster = Testbed::start(1, &["--bcrypt-cost=4"]);
+    enable_auth(&cluster).await;
+    put_for(&cluster.members[0].client_url, "ann").await.expect_err("the header is no login");
+    for name in ["ann", "writer"] {
+        put_for(&cluster.members[0].admin_url, name).await.unwrap();
     }
-    check(&older, &[(users, 0, " (admin port)\n (admin port)\n")]);
     let steps: [(&str, i32, &str); 4] = [
         (users, 0, "writer (admin port)\nann (admin port)\n"),
         (&undo("--by-user 'ann (admin port)' | grep -o 'a/[aw][a-z]*'"), 0, "a/ann\n"),
         (&undo("--by-user '(admin port)' | grep -o 'a/[aw][a-z]*'"), 0, "a/ann\na/writer\n"),
         (&undo("--by-user writer"), 1, "writer (admin port)"),
     ];
-    check(&current, &steps);
+    check(&cluster, &steps);
 }
 
 #[tokio::test]
