@@ -200,9 +200,6 @@ func (c channel) write(ctx context.Context, rpc *call) *Error {
 	}
 	rpc.headers = c.writeHeaders(ctx)
 	err := c.writeOnce(ctx, rpc)
-	if isTxn {
-		err = byBranch(txn, err)
-	}
 	if receipt, ok := ctx.Value(receiptKey{}).(*Receipt); ok {
 		*receipt = Receipt{first(rpc.trailer, "quorate-acked"), first(rpc.trailer, "quorate-degraded")}
 	}
@@ -248,24 +245,6 @@ func (s *reportingStream) RecvMsg(message any) error {
 		return err
 	}
 	s.conn.report(s.route, classify(streamError(s.ClientStream, err)))
-	return err
-}
-
-// byBranch corrects the outcome that members before release 0.4 report. They report every executed Txn as applied, even
-// if it wrote nothing, and may omit which branch ran.
-func byBranch(txn *pb.TxnRequest, err *Error) *Error {
-	if err == nil || err.Outcome != Applied {
-		return err
-	}
-	branch := txn.Success
-	if succeeded, known := err.Succeeded(); !known && len(txn.Compare) > 0 {
-		return err.withOutcome(Unknown)
-	} else if known && !succeeded {
-		branch = txn.Failure
-	}
-	if !anyOp(&pb.TxnRequest{Success: branch}, isWrite) {
-		return err.withOutcome(NotApplied)
-	}
 	return err
 }
 

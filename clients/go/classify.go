@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// fallbacks classifies errors that lack the trailer quorate-reason: those of the transport, of etcd and of earlier
-// releases. The texts are fixed, because those servers are already released. The first match counts.
+// fallbacks classifies errors that lack the trailer quorate-reason, such as those of the transport and of etcd.
+// The first match counts.
 var fallbacks = []struct {
 	code    codes.Code
 	text    string
@@ -49,11 +49,8 @@ var fallbacks = []struct {
 	{codes.AlreadyExists, "request id: ", ErrResponseLost, Applied},
 	{codes.Unknown, "session is expired", ErrLeaseNotFound, NotApplied},
 	{codes.AlreadyExists, "the write is committed", ErrNotReplicated, Applied},
-	{codes.Unknown, "the write is committed", ErrNotReplicated, Applied},
 	{codes.AlreadyExists, "the write was applied", ErrResponseLost, Applied},
-	{codes.Unknown, "the write was applied", ErrResponseLost, Applied},
 	{codes.AlreadyExists, "the request was executed", ErrResponseLost, Applied},
-	{codes.Unknown, "the request was executed", ErrResponseLost, Applied},
 	{codes.Unauthenticated, "", ErrUnauthenticated, NotApplied},
 	{codes.PermissionDenied, "", ErrPermissionDenied, NotApplied},
 	{codes.Unimplemented, "", ErrUnsupported, NotApplied},

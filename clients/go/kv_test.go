@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -182,17 +181,6 @@ func TestFailedCompareIsNotReportedAsTheWrite(t *testing.T) {
 	err := errorOf(create().Else(clientv3.OpPut("other", "")).Commit())
 	fails(t, err, ErrNotReplicated, Applied)
 	equal(t, fmt.Sprint(err.(*Error).Succeeded()), "false true")
-}
-
-func TestFailedCompareAtAnOlderMember(t *testing.T) {
-	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{}}}
-	create := &pb.TxnRequest{Compare: []*pb.Compare{{}}, Success: []*pb.RequestOp{put}}
-	reported := func(details map[string]string) Outcome {
-		return byBranch(create, &Error{Outcome: Applied, Details: details}).Outcome
-	}
-	equal(t, reported(map[string]string{"succeeded": "true"}), Applied)
-	equal(t, reported(map[string]string{"succeeded": "false"}), NotApplied)
-	equal(t, reported(nil), Unknown)
 }
 
 func TestRestoreInvalidatesTokensLocksAndWatches(t *testing.T) {

@@ -43,7 +43,7 @@ func (r lockRequest) validate() *Error {
 	return nil
 }
 
-// limitHeaders returns nil for an exclusive lock, so that members older than 0.4 accept the call.
+// limitHeaders returns nil for an exclusive lock, which is the default.
 func (r lockRequest) limitHeaders() []string {
 	switch {
 	case r.isShared:
@@ -91,17 +91,6 @@ func (c *Client) acquire(ctx context.Context, r lockRequest) (*Lock, error) {
 		defer cancel()
 	}
 	lock, err := c.joinQueue(ctx, r, giveUp)
-	if err == nil || !err.Is(ErrInvalidArgument) || (r.wait == nil && r.limitHeaders() == nil) {
-		return lock, err.asError()
-	}
-	// Members older than 0.4 reject both headers.
-	if r.limitHeaders() != nil || *r.wait == 0 {
-		return nil, notApplied(ErrUnsupported, "try-locks, shared locks and semaphores need members of release 0.4: %s", err.Message)
-	}
-	ctx, cancel := context.WithDeadline(ctx, giveUp)
-	defer cancel()
-	r.wait = nil
-	lock, err = c.joinQueue(ctx, r, giveUp)
 	return lock, err.asError()
 }
 

@@ -4,12 +4,10 @@ import (
 	"context"
 	"errors"
 	"io"
-	"strings"
 	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/metadata"
 )
 
 func waitForQueue(t *testing.T, client *Client, name string, length int64) {
@@ -142,22 +140,6 @@ func TestLockKinds(t *testing.T) {
 		equal(t, len(reader), 0)
 		check(second.Release())
 		equal(t, (<-reader).Token() > second.Token(), true)
-	})
-
-	t.Run("a member without the lock headers serves only exclusive waits", func(t *testing.T) {
-		old := intercepted(t, m.url, "/v3lockpb.Lock/Lock", func(ctx context.Context, send func(context.Context) error) error {
-			headers, _ := metadata.FromOutgoingContext(ctx)
-			for name := range headers {
-				if strings.HasPrefix(name, "quorate-lock-") {
-					ctx = metadata.AppendToOutgoingContext(ctx, "quorate-unknown-header", "1")
-				}
-			}
-			return send(ctx)
-		})
-		fails(t, errorOf(old.TryLock(ctx, "free", 0)), ErrUnsupported, NotApplied)
-		fails(t, errorOf(old.Acquire(ctx, "free", 0, Shared())), ErrUnsupported, NotApplied)
-		must(old.Acquire(ctx, "free", 0, WaitAtMost(time.Minute)))
-		eventuallyBusy(t, func() error { return errorOf(old.Acquire(ctx, "held", 0, WaitAtMost(300*time.Millisecond))) })
 	})
 
 	t.Run("a deadline during an outage does not report a busy lock", func(t *testing.T) {

@@ -132,8 +132,7 @@ func (c channel) validateAcross(ctx context.Context, tx *AcrossTx) *Error {
 	return nil
 }
 
-// needsRerun reports whether a new attempt may succeed. Clusters older than 0.4 report every abort, including a
-// conflict, as unspecified.
+// needsRerun reports whether a new attempt may succeed. An abort without a known cause may be a conflict.
 func needsRerun(err *Error) bool {
 	if !err.Is(ErrAborted) || err.Outcome != NotApplied {
 		return false

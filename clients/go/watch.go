@@ -77,7 +77,7 @@ func (w *watch) connect(opening context.Context) *Error {
 			return err
 		}
 		// Request progress notifications, which keep the resume point of an idle watch ahead of compaction. Without a
-		// request, etcd and members before release 0.5 send them only every ten minutes.
+		// request, etcd sends them only every ten minutes.
 		go func() {
 			for sleep(ctx, max(w.conn.config.Timeout/3, 100*time.Millisecond)) {
 				w.requestProgress()

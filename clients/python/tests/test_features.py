@@ -178,8 +178,8 @@ def test_an_abort_has_a_typed_cause() -> None:
     assert [kind.name for kind in AbortKind] == pb.AbortCause.Kind.keys()
 
 
-class OlderMember(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterceptor):
-    """Renames the lock headers, so that the member refuses them as release 0.3 does."""
+class RenameLockHeaders(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterceptor):
+    """Renames the lock headers, so that the member refuses them as unknown."""
 
     def intercept_unary_unary(self, continuation: Any, details: Any, request: Any) -> Any:
         metadata = [(name.replace("quorate-lock-", "quorate-unknown-"), value) for name, value in details.metadata]
@@ -189,14 +189,14 @@ class OlderMember(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterc
         yield from continuation(details, request)  # Tracing libraries wrap streams like this.
 
 
-def test_interceptors_change_calls_and_older_members_are_recognized(quorate_member: testing.Member) -> None:
-    with Client(quorate_member.endpoint, interceptors=[OlderMember()]) as client, client.watch("k") as watch:
-        with client.lock("lock", timeout=30) as lock:
+def test_interceptors_change_calls(quorate_member: testing.Member) -> None:
+    with Client(quorate_member.endpoint, interceptors=[RenameLockHeaders()]) as client, client.watch("k") as watch:
+        with client.lock("lock") as lock:
             lock.put("k", "")
         assert next(watch).kv.key == b"k"
-        with fails(Reason.UNSUPPORTED, match="0.4"):
+        with fails(Reason.INVALID_ARGUMENT, match="quorate-unknown-"):
             client.try_lock("lock")
-        with fails(Reason.UNSUPPORTED, match="0.4"):
+        with fails(Reason.INVALID_ARGUMENT, match="quorate-unknown-"):
             client.lock("lock", shared=True)
 
 

@@ -11,9 +11,7 @@ from decimal import Decimal
 import pytest
 from conftest import LossyRelay, Member, fails, wait_for
 from quorate import AppliedError, Client, Committed, Event, Reason, Replication, Share, UnknownOutcomeError, op
-from quorate._proto.kv_pb2 import TxnRequest
 from quorate._proto.transactions_pb2 import ParticipantResult
-from quorate._store import _by_branch
 from quorate._threads import run
 
 
@@ -140,12 +138,6 @@ def test_a_failed_compare_is_not_reported_as_the_write(
     with fails(Reason.NOT_REPLICATED, AppliedError) as caught:
         client.txn(op.put("k", "mine"), when=[op.absent("k")], otherwise=[op.put("other", "")], replication=unmet)
     assert caught.value.succeeded is False
-
-
-def test_a_failed_compare_at_an_older_member() -> None:
-    create = TxnRequest(compare=[op.absent("k")], success=[op.put("k", "")], failure=[op.get("k")])
-    reports = [AppliedError(Reason.RESPONSE_LOST, "", {"succeeded": text}) for text in ("true", "false", "")]
-    assert [_by_branch(create, error).outcome.name for error in reports] == ["APPLIED", "NOT_APPLIED", "UNKNOWN"]
 
 
 def test_restore_invalidates_tokens_locks_and_watches(cluster, connect):

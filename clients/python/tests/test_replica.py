@@ -42,21 +42,18 @@ def test_watches_and_locks_continue_across_a_switchover(
 
 
 def test_a_cache_reloads_if_the_history_changes_under_its_open_watch(
-    cluster: Callable[..., list[Member]], connect: Callable[..., Client]
+    cluster: Callable[[], list[Member]], connect: Callable[..., Client], cleanup: ExitStack
 ) -> None:
-    """The tokens name another cluster after the upgrade to cluster version 0.5, as they do after a switchover."""
-    members = cluster(3, "--max-cluster-version=0.4")
+    """After a switchover, the watch continues without an error, but the tokens name another cluster."""
+    (a,), (b,) = cluster(), cluster()
+    command = [str(PROGRAMS / "quoratectl"), "--endpoints", b.url, "replica"]
+    client = connect(a, b)
+    client.put("other", "")
+    follower = cleanup.enter_context(subprocess.Popen([*command, "follow", "--source-endpoints", a.url]))
+    cleanup.callback(follower.kill)
+    wait_for(lambda: b"lag:" in subprocess.check_output([*command, "status"]))
+    cache = client.cache("k")
 
-    def upgrade(member: Member) -> None:
-        member.kill()
-        member.flags.pop()
-        member.start()
-        member.wait_ready()
-
-    upgrade(members[0])
-    upgrade(members[1])
-    client = connect(members[0])
-    cache, earlier = client.cache("k"), client.session_token.split(".")[0]
-    upgrade(members[2])
-    wait_for(lambda: client.put("k", "v") and not client.session_token.startswith(earlier))
+    run(*command, "switchover", "--source-endpoints", a.url)
+    client.put("k", "v")
     assert list(cache.sync()) == [b"k"]

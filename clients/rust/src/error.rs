@@ -105,8 +105,8 @@ wire_enum! {
     }
 }
 
-/// Maps the gRPC code and message text to a reason, for errors that have no reason trailer, such as those of release
-/// 0.1. The first matching row is used.
+/// Maps the gRPC code and message text to a reason, for errors that have no reason trailer, such as those of etcd. The
+/// first matching row is used.
 const FALLBACK: &[(Code, &str, Reason)] = &[
     (Code::Unavailable, "etcdserver: no leader", Reason::NoLeader),
     (Code::Unavailable, "waiting for index", Reason::NotServing),
@@ -134,13 +134,9 @@ const FALLBACK: &[(Code, &str, Reason)] = &[
     (Code::Aborted, "the cluster was restored", Reason::Restored),
     (Code::AlreadyExists, "request id: ", Reason::ResponseLost),
     (Code::AlreadyExists, "the write is committed", Reason::NotReplicated),
-    (Code::Unknown, "the write is committed", Reason::NotReplicated),
     (Code::AlreadyExists, "the write was applied", Reason::ResponseLost),
-    (Code::Unknown, "the write was applied", Reason::ResponseLost),
     (Code::AlreadyExists, "the request was executed", Reason::ResponseLost),
-    (Code::Unknown, "the request was executed", Reason::ResponseLost),
     (Code::AlreadyExists, "a participant has not applied it", Reason::Committing),
-    (Code::Unknown, "a participant has not applied it", Reason::Committing),
     (Code::Unknown, "election: not leader", Reason::LockLost),
     (Code::Unknown, "session is expired", Reason::LeaseNotFound),
     (Code::InvalidArgument, "user name is empty", Reason::Unauthenticated),
@@ -210,7 +206,7 @@ impl Error {
     }
 
     /// For [`Reason::Aborted`], returns the participant that caused the abort, the kind of cause, and the SQLSTATE if
-    /// there is one. Returns `None` if the cluster version is below 0.4.
+    /// there is one. Returns `None` if the record of the transaction was restored from a backup.
     pub fn abort_cause(&self) -> Option<&AbortCause> {
         self.abort_cause.as_deref()
     }
@@ -354,7 +350,7 @@ mod tests {
             (Status::unavailable("etcdserver: no leader"), Reason::NoLeader, Outcome::NotApplied),
             (Status::unavailable("etcdserver: server stopped"), Reason::Unavailable, Outcome::Unknown),
             (Status::resource_exhausted("write quorum not reached"), Reason::Other, Outcome::Unknown),
-            (Status::unknown("replication: x; the write is committed"), Reason::NotReplicated, Outcome::Applied),
+            (Status::already_exists("x; the write is committed"), Reason::NotReplicated, Outcome::Applied),
             (Status::failed_precondition("fence: history before restore"), Reason::Restored, Outcome::NotApplied),
         ] {
             assert_eq!(classify(&status), (reason, outcome), "{status}");

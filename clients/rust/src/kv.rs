@@ -152,7 +152,7 @@ impl Client {
     pub(crate) async fn send_txn(&self, request: TxnRequest) -> Result<Written<TxnResponse>> {
         const PATH: &str = "/etcdserverpb.KV/Txn";
         if contains(&request, is_write) || self.fence.is_some() {
-            return self.write(PATH, &request).await.map_err(|error| by_branch(&request, error));
+            return self.write(PATH, &request).await;
         }
         let is_serializable = contains(&request, |op| matches!(op, Request::RequestRange(range) if range.serializable));
         self.read(PATH, &request, is_serializable).await.map(Written::from)
@@ -222,19 +222,6 @@ fn is_full(error: &Error) -> bool {
     error.outcome() == Outcome::NotApplied && matches!(error.reason(), Reason::NoSpace | Reason::TooManySessions)
 }
 
-/// Corrects the outcome of a failed `Txn`. Members older than 0.4 report every executed `Txn` as applied, even if it
-/// wrote nothing, and may not report which branch ran.
-fn by_branch(txn: &TxnRequest, error: Error) -> Error {
-    let outcome = match error.succeeded().or(txn.compare.is_empty().then_some(true)) {
-        _ if error.outcome() != Outcome::Applied => return error,
-        Some(true) if branch_contains(&txn.success, is_write) => Outcome::Applied,
-        Some(false) if branch_contains(&txn.failure, is_write) => Outcome::Applied,
-        Some(_) => Outcome::NotApplied,
-        None => Outcome::Unknown,
-    };
-    error.with_outcome(outcome)
-}
-
 pub(crate) fn is_write(op: &Request) -> bool {
     matches!(op, Request::RequestPut(_) | Request::RequestDeleteRange(_))
 }
@@ -253,25 +240,6 @@ pub(crate) fn branch_contains(ops: &[RequestOp], matches: fn(&Request) -> bool) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Txn;
-
-    #[test]
-    fn an_older_members_txn_with_a_false_condition_counts_as_applied_only_if_the_else_branch_writes() {
-        let create = || Txn::new().if_absent("k").put("k", "");
-        for (txn, succeeded, outcome) in [
-            (create().otherwise(Txn::new().get("k")), Some("false"), Outcome::NotApplied),
-            (create().otherwise(Txn::new().delete("k")), Some("false"), Outcome::Applied),
-            (create().into(), Some("true"), Outcome::Applied),
-            (create().into(), None, Outcome::Unknown),
-            (Txn::new().put("k", "").into(), None, Outcome::Applied),
-        ] {
-            let mut status = tonic::Status::unknown("replication: the write is committed");
-            if let Some(succeeded) = succeeded {
-                status.metadata_mut().insert("quorate-succeeded", succeeded.parse().unwrap());
-            }
-            assert_eq!(by_branch(&txn, status.into()).outcome(), outcome, "{txn:?} {succeeded:?}");
-        }
-    }
 
     #[test]
     fn prefix_ranges_handle_an_empty_prefix_and_trailing_0xff_bytes() {

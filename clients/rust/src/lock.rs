@@ -12,7 +12,6 @@ use quorate_proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderKey};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tonic::Response;
-use tonic::metadata::MetadataMap;
 
 use crate::client::{FENCE, trailer};
 use crate::connection::UnaryCall;
@@ -219,20 +218,9 @@ impl Client {
         options: LockOptions,
         wait_left: Option<Duration>,
     ) -> Result<Response<CampaignResponse>> {
-        let (headers, no_headers) = (options.headers(wait_left)?, MetadataMap::new());
+        let headers = options.headers(wait_left)?;
         let call = UnaryCall::new("/v3electionpb.Election/Campaign", request)?.with_headers(&headers);
-        match self.connection.unary(&call, None).await {
-            // The options are valid, so this member is older than 0.4 and rejects the headers as unknown.
-            Err(error) if error.reason() == Reason::InvalidArgument && !headers.is_empty() => {
-                if options.is_exclusive() && options.wait != Some(Duration::ZERO) {
-                    return self.connection.unary(&call.with_headers(&no_headers), None).await;
-                }
-                let message =
-                    format!("try-lock, shared locks and semaphores need members of release 0.4 or later: {error}");
-                Err(Error::new(Reason::Unsupported, message))
-            }
-            result => result,
-        }
+        self.connection.unary(&call, None).await
     }
 
     /// Completes when the client fails over to another member. A waiting call must then move too, because a partitioned

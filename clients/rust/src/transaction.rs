@@ -9,9 +9,6 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use crate::retry::{CallKind, RetryDelay};
 use crate::{Client, Error, Outcome, Reason, Result, Txn};
 
-/// Members of releases before 0.4 do not set `commit_decided`, and report the decision only with this message.
-const DECIDED_BEFORE_0_4: &str = "decided, applying";
-
 /// An atomic change in several clusters, by two-phase commit unless [`Transaction::three_phase`] is set.
 #[derive(Clone, Default, Debug)]
 #[must_use]
@@ -65,7 +62,7 @@ pub fn transaction_outcome(transaction: &pb::Transaction) -> Outcome {
     match transaction.state() {
         State::PreCommitted | State::Committing | State::Committed => Outcome::Applied,
         // With two-phase commit, `Prepared` can mean that the commit is decided. With three-phase commit, it does not.
-        State::Prepared if transaction.commit_decided || transaction.message == DECIDED_BEFORE_0_4 => Outcome::Applied,
+        State::Prepared if transaction.commit_decided => Outcome::Applied,
         State::Aborting | State::Aborted => Outcome::NotApplied,
         State::Unknown | State::Initiated | State::Preparing | State::Prepared | State::PreCommitting => {
             Outcome::Unknown
@@ -173,15 +170,14 @@ mod tests {
     #[test]
     fn a_transaction_is_reported_as_applied_only_after_a_commit_decision() {
         use pb::TransactionState::{Aborting, Committing, PreCommitting, Prepared, Preparing};
-        for (state, message, outcome) in [
-            (Preparing, "", Outcome::Unknown),
-            (Prepared, "", Outcome::Unknown),
-            (PreCommitting, "", Outcome::Unknown),
-            (Prepared, "decided, applying", Outcome::Applied),
-            (Committing, "", Outcome::Applied),
-            (Aborting, "", Outcome::NotApplied),
+        for (state, outcome) in [
+            (Preparing, Outcome::Unknown),
+            (Prepared, Outcome::Unknown),
+            (PreCommitting, Outcome::Unknown),
+            (Committing, Outcome::Applied),
+            (Aborting, Outcome::NotApplied),
         ] {
-            let transaction = pb::Transaction { state: state.into(), message: message.into(), ..Default::default() };
+            let transaction = pb::Transaction { state: state.into(), ..Default::default() };
             assert_eq!(transaction_outcome(&transaction), outcome, "{state:?}");
         }
         let decided = pb::Transaction { state: Prepared.into(), commit_decided: true, ..Default::default() };

@@ -295,8 +295,7 @@ fn is_conflict(error: &Error) -> bool {
     let may_pass = match error.reason() {
         Reason::Conflict | Reason::Compacted => true,
         Reason::Aborted => {
-            // Treat an unspecified cause as a conflict, because coordinators and participants older than 0.4 do not
-            // report the cause.
+            // An abort without a known cause may be a conflict.
             matches!(abort_kind(error), Kind::CompareFailed | Kind::Unspecified)
                 || error.abort_cause().is_some_and(|cause| cause.retryable)
         }

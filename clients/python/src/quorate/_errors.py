@@ -116,7 +116,7 @@ class QuorateError(Exception):
 
     @property
     def abort_cause(self) -> AbortCause | None:
-        """With reason ABORTED, the cause. Clusters below version 0.4 report none."""
+        """With reason ABORTED, the cause. A transaction that was restored from a backup has none."""
         if "cause" not in self.details:
             return None
         return AbortCause(

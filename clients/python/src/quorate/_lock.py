@@ -118,7 +118,6 @@ class Wait:
 
     queued: Deadline | None
     overall: Deadline
-    is_try: bool = False
 
     @staticmethod
     def up_to(timeout: float | None) -> "Wait":
@@ -127,7 +126,7 @@ class Wait:
 
     @staticmethod
     def none(overall: Deadline) -> "Wait":
-        return Wait(Deadline(0), overall, is_try=True)
+        return Wait(Deadline(0), overall)
 
     def header(self) -> Headers:
         return [("quorate-lock-wait", f"{math.ceil(self.queued.left * 1000)}ms")] if self.queued else []
@@ -136,17 +135,8 @@ class Wait:
 async def _send(session: Session, request: LockRequest | CampaignRequest, limit: Headers, wait: Wait) -> Reply:
     method = "/v3lockpb.Lock/Lock" if isinstance(request, LockRequest) else "/v3electionpb.Election/Campaign"
     call = Call(method, request, wait.overall, [REQUIRE_LEADER, *limit], wait.header)
-    try:
-        # A failed wait has no effect, because its lease is revoked.
-        return await session.send(Safety.READ_ONLY, call)
-    except QuorateError as error:
-        if error.reason is not Reason.INVALID_ARGUMENT or not (limit or wait.queued):
-            raise
-        # Members before 0.4 refuse both headers.
-        if limit or wait.is_try or not wait.queued:
-            message = f"try_lock, shared locks and semaphores need members of release 0.4: {error.message}"
-            raise NotAppliedError(Reason.UNSUPPORTED, message) from None
-        return await session.send(Safety.READ_ONLY, Call(method, request, wait.queued))
+    # A failed wait has no effect, because its lease is revoked.
+    return await session.send(Safety.READ_ONLY, call)
 
 
 async def acquire(

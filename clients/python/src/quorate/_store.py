@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from google.protobuf.message import Message
 
 from . import op
-from ._errors import AbortKind, AppliedError, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
+from ._errors import AbortKind, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
 from ._namespace import qualified, relative
 from ._proto import kv_pb2 as pb
 from ._proto.transactions_pb2 import ExecuteRequest, Transaction
@@ -32,14 +32,6 @@ def writes(operations: Iterable[op.RequestOp]) -> bool:
         else not one.HasField("request_range")
         for one in operations
     )
-
-
-def _by_branch(request: pb.TxnRequest, error: AppliedError) -> QuorateError:
-    """Members before 0.4 report every executed txn as applied, even if it wrote nothing, and may omit the branch."""
-    if error.succeeded is None and request.compare:
-        return with_outcome(error, Outcome.UNKNOWN)
-    branch = request.failure if error.succeeded is False else request.success
-    return error if writes(branch) else with_outcome(error, Outcome.NOT_APPLIED)
 
 
 @dataclass(frozen=True)
@@ -95,10 +87,7 @@ class Store:
             call = Call("/etcdserverpb.KV/Txn", qualified(self.prefix, request), deadline)
             reply = await self.session.send(Safety.READ_ONLY, call)
         else:
-            try:
-                reply = await self._write("Txn", request, replication, deadline)
-            except AppliedError as error:
-                raise _by_branch(request, error) from None
+            reply = await self._write("Txn", request, replication, deadline)
         response = pb.TxnResponse.FromString(reply.data)
         deleted = sum(one.response_delete_range.deleted for one in response.responses)
         ranges = [one.response_range for one in response.responses if one.HasField("response_range")]

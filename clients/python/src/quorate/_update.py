@@ -218,7 +218,7 @@ def _is_worth_rerunning(error: QuorateError) -> bool:
     if error.outcome is not Outcome.NOT_APPLIED:
         return False
     if error.reason is Reason.ABORTED:
-        cause = error.abort_cause  # Clusters and participants before 0.4 do not classify their conflicts.
+        cause = error.abort_cause  # An abort without a known cause may be a conflict.
         return cause is None or cause.retryable or cause.kind in (AbortKind.COMPARE_FAILED, AbortKind.UNSPECIFIED)
     return error.reason in (Reason.CONFLICT, Reason.COMPACTED) or error.succeeded is False
 

@@ -52,9 +52,8 @@ impl Connection {
         Ok(Connection(Route::Members(MemberSelector::open(DialOptions { config, is_for_diagnosis: false }).await?)))
     }
 
-    /// Like [`Connection::open`], for `Maintenance.Status` and the `Diagnostics` service. Members of release 0.6 or
-    /// later accept the connection and its login without waiting for a leader, also directly after their start and as
-    /// learners.
+    /// Like [`Connection::open`], for `Maintenance.Status` and the `Diagnostics` service. Members accept the
+    /// connection and its login without waiting for a leader, also directly after their start and as learners.
     pub async fn open_for_diagnosis(config: ClientConfig) -> Result<Connection> {
         Ok(Connection(Route::Members(MemberSelector::open(DialOptions { config, is_for_diagnosis: true }).await?)))
     }

@@ -1,6 +1,8 @@
 //! Tests of prefix caches. Transactions, compaction and restore are covered by the table-driven scenario tests instead.
 
-use crate::{single, soon};
+use quorate_testbed::{Testbed, program};
+
+use crate::{connect, single, soon, until};
 
 #[tokio::test]
 async fn a_cache_reloads_from_a_cluster_that_lost_its_data_and_has_a_lower_revision() {
@@ -23,19 +25,25 @@ async fn a_cache_reloads_from_a_cluster_that_lost_its_data_and_has_a_lower_revis
     assert_eq!(synced.iter().map(|kv| &kv.key[..]).collect::<Vec<_>>(), [b"c/new"]);
 }
 
-/// The tokens name another cluster after the upgrade to cluster version 0.5, as they do after a switchover.
+/// After a switchover, the watch continues without an error, but the tokens name another cluster.
 #[tokio::test]
 async fn a_cache_reloads_if_the_history_changes_under_its_open_watch() {
-    let mut cluster = quorate_testbed::Testbed::configure(3, "http", &[]);
-    cluster.members[2].flags.push("--max-cluster-version=0.4".to_owned());
-    let mut cluster = cluster.launch();
-    let client = crate::connect(cluster.endpoints()[..1].to_vec()).await;
+    let [primary, replica] = [(); 2].map(|()| Testbed::start(1, &[]));
+    let [source, target] = [&primary, &replica].map(|cluster| cluster.members[0].client_url.as_str());
+    let replica_command = |args: &[&str]| {
+        let mut command = tokio::process::Command::new(program("quoratectl"));
+        command.env_clear().kill_on_drop(true).args(["--endpoints", target, "replica"]).args(args);
+        command
+    };
+    let client = connect([source, target]).await;
+    client.put("other", "").await.unwrap();
+    let _follower = replica_command(&["follow", "--source-endpoints", source]).spawn().unwrap();
+    let status = async || String::from_utf8(replica_command(&["status"]).output().await.unwrap().stdout).unwrap();
+    until(async || status().await.contains("lag:")).await;
     let cache = client.cache("k").await.unwrap();
-    let issuer = || client.session_token().unwrap().to_string().split('.').next().unwrap().to_owned();
-    let earlier = issuer();
-    cluster.members[2].kill();
-    cluster.members[2].flags.pop();
-    cluster.members[2].start();
-    crate::until(async || client.put("k", "v").await.is_ok() && issuer() != earlier).await;
+
+    let switchover = replica_command(&["switchover", "--source-endpoints", source]).output().await.unwrap();
+    assert!(switchover.status.success(), "{switchover:?}");
+    client.put("k", "v").await.unwrap();
     assert_eq!(cache.sync().await.unwrap().len(), 1);
 }

@@ -142,12 +142,8 @@ async fn a_semaphore_grants_all_its_permits_and_never_exceeds_its_limit() {
 }
 
 #[tokio::test]
-async fn only_shared_locks_and_semaphores_need_cluster_version_0_4() {
-    let cluster = Testbed::start(1, &["--max-cluster-version=0.3"]);
-    let client = connect(cluster.endpoints()).await;
-    let _held = client.try_lock("l", TTL).await.unwrap();
-    assert_fails(client.try_lock("l", TTL).await, Reason::LockBusy, Outcome::NotApplied);
-    assert_fails(client.lock_with("s", LockOptions::new(TTL).shared()).await, Reason::Unsupported, Outcome::NotApplied);
+async fn a_semaphore_without_permits_is_refused() {
+    let (_cluster, client) = single().await;
     assert_fails(
         client.lock_with("s", LockOptions::new(TTL).permits(0)).await,
         Reason::InvalidArgument,
