@@ -24,11 +24,11 @@ RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
         -p quorate-operator -p quorate-node -p quorate-kubectl -p quorate-ctl -p quorate-postgres \
     && mkdir -p /out/bin \
     && cd "target/$target/release" && cp $programs /out/bin/ \
-    && ln -s quoratectl /out/bin/quorate-backup && ln -s quoratectl /out/bin/quorate-tx \
+    && ln -s quoratectl /out/bin/quorate-backup && ln -s quoratectl /out/bin/quorate-audit \
     && cp /etc/ssl/certs/ca-certificates.crt /out/
 
 FROM scratch AS prebuilt
-COPY quorate-operator quorate-node quorate-tx quorate-backup kubectl-quorate quoratectl quorate-postgres /out/bin/
+COPY quorate-operator quorate-node quorate-audit quorate-backup kubectl-quorate quoratectl quorate-postgres /out/bin/
 COPY ca-certificates.crt /out/
 COPY LICENSE /out/licenses/
 COPY THIRD-PARTY-NOTICES.txt THIRD-PARTY-RUST.html /out/licenses/

@@ -1,4 +1,4 @@
-//! The commands of `quoratectl`, shared with `quorate-tx`, `quorate-backup` and the kubectl plugin.
+//! The commands of `quoratectl`, shared with `quorate-backup`, `quorate-audit` and the kubectl plugin.
 
 mod accounting;
 mod backup;
@@ -43,6 +43,6 @@ pub use connection::ConnectionArgs;
 pub use key_history::KeyHistoryArgs;
 pub use migrate::MigrateArgs;
 pub use output::{OutputFormat, left_aligned};
-pub use programs::{backup_main, ctl_main, tx_main};
+pub use programs::{audit_main, backup_main, ctl_main};
 pub use tx::{ForcedDecision, TxCommand};
 pub use undo::UndoArgs;

@@ -1,4 +1,4 @@
-//! Parses the conditions and operations of `txn`, `tx execute` and `quorate-tx`.
+//! Parses the conditions and operations of `txn` and `tx execute`.
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_client::{Transaction, Txn};

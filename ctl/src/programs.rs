@@ -5,9 +5,9 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser;
+use quorate_checker::report::{CheckFailure, check_acks, check_history};
 
 use crate::backup::{self, BackupCommand};
-use crate::tx::program::QuorateTx;
 use crate::{ConnectionArgs, OutputFormat, Quoratectl, etcdctl};
 
 const BACKUP_HELP: &str = "\
@@ -22,6 +22,8 @@ Examples:
 
 A backup is an etcd snapshot that also holds settings, registers and open transactions. etcd's tools save and read
 the same file, and `restore` accepts snapshots of etcd. Older versions of keys are not restored.";
+
+const AUDIT_USAGE: &str = "usage: quorate-audit [--fenced KEY] FILE\n       quorate-audit --acks ACKS STORED";
 
 /// Saves and restores the keys of a cluster.
 #[derive(Parser, Debug)]
@@ -49,10 +51,32 @@ pub async fn backup_main() -> ExitCode {
     }
 }
 
-#[tokio::main(flavor = "current_thread")]
-pub async fn tx_main() -> ExitCode {
-    quorate_process::restrict_name_services();
-    QuorateTx::parse().run().await
+/// Runs the checks of `quoratectl check-history`, with the same exit statuses. Unlike that command, it prints no
+/// verdict before the details, and reports a violation on standard error.
+pub fn audit_main() -> ExitCode {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let read = |path: &str| std::fs::read_to_string(path);
+    let result = match args[..] {
+        ["--acks", acks, stored] => check_acks(read, acks, stored),
+        [file] if !file.starts_with('-') => check_history(read, file, None),
+        ["--fenced", key, file] => check_history(read, file, Some(key)),
+        _ => Err(CheckFailure::CannotJudge(AUDIT_USAGE.to_owned())),
+    };
+    match result {
+        Ok(report) => {
+            println!("{report}");
+            ExitCode::SUCCESS
+        }
+        Err(CheckFailure::Broken(problem)) => {
+            eprintln!("{problem}");
+            ExitCode::from(1)
+        }
+        Err(CheckFailure::CannotJudge(problem)) => {
+            eprintln!("{problem}");
+            ExitCode::from(2)
+        }
+    }
 }
 
 impl Quoratectl {

@@ -29,7 +29,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 
-use crate::release::{LINUX_PACKAGES, LINUX_PROGRAMS};
+use crate::release::{IMAGE_PROGRAMS, LINUX_PACKAGES};
 use crate::{cmd, tools};
 
 /// The C compiler flags for jemalloc in test builds. jemalloc's makefile ignores Cargo's profile and uses `-O3 -g3`,
@@ -112,7 +112,7 @@ impl BuildProfile {
         let optimization = if self.is_static() { "optimized" } else { "unoptimized" };
         eprintln!("[build] {} ({optimization}) …", [programs, examples].concat().join(", "));
         let (released, others): (Vec<&str>, Vec<&str>) =
-            programs.iter().partition(|name| self == BuildProfile::Release && LINUX_PROGRAMS.contains(name));
+            programs.iter().partition(|name| self == BuildProfile::Release && IMAGE_PROGRAMS.contains(name));
         if !released.is_empty() {
             cmd::run(self.cargo_for("build", &released_packages())?.args(named("--bin", &released)))?;
         }

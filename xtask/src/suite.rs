@@ -21,17 +21,15 @@ pub const NAMESPACE: &str = "quorate-system";
 pub const TEST_NAMESPACE: &str = "quorate-e2e";
 
 /// Every program of the workspace but xtask.
-pub const PROGRAMS: [&str; 10] = [
+pub const PROGRAMS: [&str; 8] = [
     "quorate-node",
     "quoratectl",
     "quorate-backup",
-    "quorate-tx",
     "quorate-postgres",
     "quorate-operator",
     "kubectl-quorate",
     "quorate-e2e",
     "quorate-sim",
-    "quorate-audit",
 ];
 
 #[derive(Args, Debug)]

@@ -2,20 +2,19 @@
 
 mod follow;
 mod print;
-pub(crate) mod program;
 
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Subcommand, ValueEnum};
-use quorate_client::{Connection, Error, Outcome, all_applied, transaction_outcome};
+use quorate_client::{Connection, Outcome, all_applied, transaction_outcome};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::resolve_request::Decision;
 use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
 
 use crate::invocation::Invocation;
+use crate::operations;
 use crate::options::FenceArg;
-use crate::{OutputFormat, operations};
 pub(crate) use print::abort_cause_json;
 
 const EXECUTE_HELP: &str = "
@@ -88,12 +87,12 @@ fn stub(connection: Connection) -> TransactionsClient<Connection> {
     TransactionsClient::new(connection).max_decoding_message_size(usize::MAX)
 }
 
-fn warn_if_unapplied(program: &str, transaction: &pb::Transaction) {
+fn warn_if_unapplied(transaction: &pb::Transaction) {
     if transaction_outcome(transaction) == Outcome::Applied && !all_applied(transaction) {
-        quorate_process::note(&format!(
-            "{program}: warning: a participant has not applied the commit, so a later write there may come first; \
-             use --wait to wait for it"
-        ));
+        quorate_process::note(
+            "quoratectl: warning: a participant has not applied the commit, so a later write there may come first; \
+             use --wait to wait for it",
+        );
     }
 }
 
@@ -109,7 +108,7 @@ impl TxCommand {
                 if wait {
                     client.wait_applied(&committed).await?
                 } else {
-                    warn_if_unapplied("quoratectl", &committed);
+                    warn_if_unapplied(&committed);
                     committed
                 }
             }
@@ -142,17 +141,4 @@ impl TxCommand {
         };
         print::transaction(&transaction, format)
     }
-}
-
-/// Watches transactions for `quorate-tx`, without resuming after an interruption. Returns the outcome of the last
-/// transaction printed.
-async fn watch(connection: Connection, id: String, format: OutputFormat) -> Result<Option<Outcome>> {
-    let mut states =
-        stub(connection).watch(pb::WatchTransactionsRequest { id }).await.map_err(Error::from)?.into_inner();
-    let mut last = None;
-    while let Some(transaction) = states.message().await.map_err(Error::from)? {
-        print::transaction(&transaction, format)?;
-        last = Some(transaction_outcome(&transaction));
-    }
-    Ok(last)
 }

@@ -1,4 +1,4 @@
-//! Prints transactions. Scripts parse the text form of `quorate-tx`, so its layout must not change.
+//! Prints transactions. Scripts parse the text form, so its layout must not change.
 
 use anyhow::Result;
 use quorate_client::{all_applied, transaction_outcome};

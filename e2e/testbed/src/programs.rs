@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
 /// The programs that Cargo tests start. They are built together, so that no build interrupts a test that is under way.
-const PROGRAMS: [&str; 4] = ["quorate-node", "quoratectl", "quorate-backup", "quorate-tx"];
+const PROGRAMS: [&str; 3] = ["quorate-node", "quoratectl", "quorate-backup"];
 
 static BUILT: LazyLock<BTreeMap<String, PathBuf>> = LazyLock::new(|| {
     let (mut built, mut missing) = (BTreeMap::new(), Vec::new());

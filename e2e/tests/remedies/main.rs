@@ -44,7 +44,6 @@ const ORIGINS: &[(&str, Printers, Reader)] = &[
     ("node/", &[&["quorate-node"]], Reader::AnyImage),
     ("common/", &[&["quorate-node"], &["quoratectl"]], Reader::AnyImage),
     ("clients/", &[&["quoratectl"]], Reader::AnyImage),
-    ("ctl/checker/src/main.rs", &[], Reader::Workstation),
     ("ctl/console/web/", &[&["quoratectl"]], Reader::AnyImage),
     ("ctl/migration/", &[&["quoratectl migrate", "quorate-node"]], Reader::AnyImage),
     ("ctl/cutover/", &[&["quoratectl migrate", "quoratectl replica", "quorate-node"]], Reader::AnyImage),
@@ -55,8 +54,7 @@ const ORIGINS: &[(&str, Printers, Reader)] = &[
     ("ctl/src/etcdctl/equivalents.rs", &[], Reader::AnyImage),
     ("ctl/restore/", &[&["quoratectl backup"]], Reader::AnyImage),
     ("ctl/src/backup/", &[&["quoratectl backup"], &["quorate-backup"]], Reader::AnyImage),
-    ("ctl/src/programs.rs", &[&["quorate-backup"]], Reader::MainImage),
-    ("ctl/src/tx/program.rs", &[&["quorate-tx"]], Reader::MainImage),
+    ("ctl/src/programs.rs", &[&["quorate-backup", "quoratectl check-history"]], Reader::MainImage),
     ("ctl/", &[&["quoratectl"]], Reader::AnyImage),
     ("adapters/postgres/", &[&["quorate-postgres"]], Reader::MainImage),
     ("operator/plugin/", &[&["kubectl-quorate"]], Reader::Workstation),
@@ -182,7 +180,7 @@ fn a_remedy_that_cannot_be_followed_is_detected() {
         |path: &str, text: &str| !problems(&Message { path: path.into(), line: 1, text: text.into() }).is_empty();
     for (path, text) in [
         ("node/src/a.rs", "run `etcdctl member list`"),
-        ("ctl/src/a.rs", "resolve them with quorate-tx"),
+        ("ctl/src/a.rs", "save it with quorate-backup"),
         ("node/src/a.rs", "pass --overwrite"),
         ("node/backup/src/a.rs", "pass --listen-peer-urls"),
         ("node/src/a.rs", "run `quoratectl member rename VALUE`"),

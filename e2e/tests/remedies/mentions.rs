@@ -3,15 +3,8 @@
 use crate::messages::PLACEHOLDER;
 
 /// The programs of this project. `kubectl quorate` is rewritten to `kubectl-quorate`.
-pub const OWN_PROGRAMS: [&str; 7] = [
-    "quorate-node",
-    "quoratectl",
-    "quorate-backup",
-    "quorate-tx",
-    "quorate-operator",
-    "kubectl-quorate",
-    "quorate-postgres",
-];
+pub const OWN_PROGRAMS: [&str; 6] =
+    ["quorate-node", "quoratectl", "quorate-backup", "quorate-operator", "kubectl-quorate", "quorate-postgres"];
 const OTHER_PROGRAMS: [&str; 12] = [
     "etcdctl",
     "etcdutl",

@@ -36,8 +36,8 @@ const END_LIMIT: Duration = Duration::from_secs(60);
 /// and the exit code show whether the total is unchanged.
 #[derive(Parser, Debug)]
 #[command(
-    after_help = "While it runs, try in another shell:\n  etcdctl --endpoints 127.0.0.1:21001 get --prefix account/\n  quorate-tx \
-                        --endpoint http://127.0.0.1:21001 a: get account/0 b: get account/0"
+    after_help = "While it runs, try in another shell:\n  etcdctl --endpoints 127.0.0.1:21001 get --prefix account/\n  quoratectl \
+                        --endpoints 127.0.0.1:21001 tx execute a: get account/0 b: get account/0"
 )]
 struct Args {
     /// Path of the quorate-node binary

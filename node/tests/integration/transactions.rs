@@ -668,9 +668,10 @@ async fn clusters_reach_each_other_over_tls() {
     let listed = client.list(pb::ListTransactionsRequest::default()).await.expect("it answers").into_inner();
     assert!(listed.coordinated.is_empty() && listed.in_doubt.is_empty());
     // Run a transaction over TLS with the command-line tool too.
-    let reported = std::process::Command::new(quorate_testbed::program("quorate-tx"))
-        .args(["--endpoint", &format!("https://{}", clusters[0].members[0].client_address())])
-        .args(["--cacert", &trusted_file, "--cert", &cert_file, "--key", &key_file, "a:", "get", "x"])
+    let reported = std::process::Command::new(quorate_testbed::program("quoratectl"))
+        .args(["--endpoints", &format!("https://{}", clusters[0].members[0].client_address())])
+        .args(["--cacert", &trusted_file, "--cert", &cert_file, "--key", &key_file])
+        .args(["tx", "execute", "a:", "get", "x"])
         .output()
         .expect("it runs");
     assert!(String::from_utf8_lossy(&reported.stdout).contains("x=1"), "{reported:?}");

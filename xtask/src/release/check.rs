@@ -8,8 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::manifests::helm;
 use super::platform::ReleasePlatform;
 use super::{
-    CHECKSUMS, CTL, CTL_LINKS, INSTALL_YAML, MANUAL, PLUGIN, Packaging, ReleaseArgs, VERSION, chart_name, image,
-    notices, programs,
+    CHECKSUMS, CTL, INSTALL_YAML, MANUAL, PLUGIN, Packaging, ReleaseArgs, VERSION, chart_name, image, notices, programs,
 };
 use crate::baseline::{BASELINES, Baseline};
 use crate::cmd::{self, Programs};
@@ -58,7 +57,7 @@ pub fn cargo_install(root: &Path) -> Result<Programs> {
     // from this URL.
     cmd::run(install.current_dir(root).env("CARGO_TARGET_DIR", root.join("target")))?;
     let programs = Programs { dir: root.join("bin"), is_static: false };
-    for name in [CTL].into_iter().chain(CTL_LINKS) {
+    for name in [CTL, "quorate-backup"] {
         let version = cmd::output(Command::new(programs.dir.join(name)).arg("--version"))?;
         ensure!(version.trim() == format!("{name} {VERSION}"), "{name} --version printed {version:?}");
     }

@@ -3,7 +3,7 @@
 //! The files of a release:
 //!
 //! - `quorate-VERSION-PLATFORM.tar.gz`: For Linux, all programs, statically linked;
-//!   `quorate-backup` and `quorate-tx` are links to `quoratectl`. For macOS, `quoratectl` and
+//!   `quorate-backup` and `quorate-audit` are links to `quoratectl`. For macOS, `quoratectl` and
 //!   `kubectl-quorate`.
 //! - `kubectl-quorate-VERSION-PLATFORM.tar.gz`: The kubectl plugin.
 //! - `quorate-image-VERSION-linux-ARCH.tar`: The image `REPOSITORY:VERSION` as an OCI archive,
@@ -67,16 +67,14 @@ const PLUGIN: &str = "kubectl-quorate";
 const INSTALL_YAML: &str = "install.yaml";
 /// The name of the manual's archive, and of the directory in it.
 const MANUAL: &str = concat!("quorate-manual-", env!("CARGO_PKG_VERSION"));
+/// The programs that are released for Linux, in the archive and in the image.
 pub const IMAGE_PROGRAMS: [&str; 5] = ["quorate-operator", "quorate-node", PLUGIN, CTL, "quorate-postgres"];
 pub const CTL: &str = "quoratectl";
 /// The programs that are released as symbolic links to [`CTL`], which behaves as the name that it is called by.
-pub const CTL_LINKS: [&str; 2] = ["quorate-backup", "quorate-tx"];
-/// The programs that are released for Linux: those of the image, and the history checker.
-pub const LINUX_PROGRAMS: [&str; 6] =
-    ["quorate-operator", "quorate-node", PLUGIN, CTL, "quorate-postgres", "quorate-audit"];
-/// The packages that build [`LINUX_PROGRAMS`].
-pub const LINUX_PACKAGES: [&str; 6] =
-    ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-ctl", "quorate-postgres", "quorate-checker"];
+pub const CTL_LINKS: [&str; 2] = ["quorate-backup", "quorate-audit"];
+/// The packages that build [`IMAGE_PROGRAMS`].
+pub const LINUX_PACKAGES: [&str; 5] =
+    ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-ctl", "quorate-postgres"];
 
 #[derive(Args, Debug)]
 pub struct ReleaseArgs {

@@ -5,7 +5,7 @@ use std::fmt;
 
 use anyhow::{Result, bail};
 
-use super::{LINUX_PACKAGES, LINUX_PROGRAMS, PLUGIN, VERSION};
+use super::{IMAGE_PROGRAMS, LINUX_PACKAGES, PLUGIN, VERSION};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReleasePlatform {
@@ -42,7 +42,7 @@ impl ReleasePlatform {
     }
 
     pub fn programs(self) -> Vec<&'static str> {
-        if self.is_linux() { LINUX_PROGRAMS.into() } else { vec!["quoratectl", PLUGIN] }
+        if self.is_linux() { IMAGE_PROGRAMS.into() } else { vec!["quoratectl", PLUGIN] }
     }
 
     /// The packages that build [`Self::programs`].

@@ -2,6 +2,5 @@
 
 mod acks;
 mod anomalies;
-mod program;
 mod random;
 mod watches;

@@ -83,7 +83,6 @@ fn quoratectl_manages_settings_transactions_and_members() {
         ("read id _ < tx; quoratectl tx watch $id", 0, "COMMITTED"),
         ("read id _ < tx; quoratectl tx wait $id -w json", 0, r#""all_applied":true"#),
         ("quoratectl tx execute --wait a: get k", 0, "k=v"),
-        ("quorate-tx --endpoint $ETCDCTL_ENDPOINTS --wait a: get k", 0, "k=v"),
         ("quoratectl tx list --all", 0, "COMMITTED"),
         ("quoratectl status", 0, " leader "),
         ("quoratectl alarm list", 0, ""),

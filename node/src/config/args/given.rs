@@ -36,8 +36,6 @@ const OF_OTHERS: [&str; 12] = [
     "ETCD_UNSUPPORTED_ARCH",
     "ETCD_VERSION",
 ];
-/// The prefix of the environment variables that belong to the `quorate-tx` program.
-const OF_TRANSACTIONS: &str = "QUORATE_TX_";
 
 /// A flag's value and its source. The source is the name of an environment variable or the path of a file, and is empty
 /// for the command line.
@@ -255,7 +253,7 @@ fn of_no_flag(defined: &DefinedFlags<'_>, environment: &FlagEnvironment<'_>) -> 
         let Some((prefix @ ("ETCD" | "QUORATE"), name)) = variable.split_once('_') else { return false };
         // Skip the variables that Kubernetes sets for Services, and the variables of related programs.
         let is_of_service = name.split('_').any(|word| word == "PORT") || name.ends_with("SERVICE_HOST");
-        let is_of_others = OF_OTHERS.contains(&variable.as_str()) || variable.starts_with(OF_TRANSACTIONS);
+        let is_of_others = OF_OTHERS.contains(&variable.as_str());
         let flag = name.replace('_', "-").to_lowercase();
         let flag = defined.settled(&flag);
         let is_known = if prefix == "ETCD" { etcd::flag(flag).is_some() } else { defined.is_switch(flag).is_some() };

@@ -68,7 +68,6 @@ fn flags_override_environment_variables_and_empty_variables_are_ignored() {
         ("ETCD_QUOTA_BACKEND_BYTES", ""),
         ("ETCD_CLIENT_CERT_AUTH", ""),
         ("QUORATE_MEMBERS", "127.0.0.1:2379"),
-        ("QUORATE_TX_ENDPOINT", "http://127.0.0.1:2379"),
     ]);
     assert_eq!(format!("{empty:?}"), format!("{:?}", by_words(&[])));
     let odd = by_variables(&[("ETCD_ROOT_PASSWORD", "x"), ("QUORATE_LISTEN_CLIENT_URL", "http://h:1"), ("HOME", "/")]);

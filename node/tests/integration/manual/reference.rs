@@ -1,4 +1,4 @@
-//! Generates the reference pages for the member's programs and gRPC services. `UPDATE=1` rewrites the pages.
+//! Generates the reference pages for the member's flags and gRPC services. `UPDATE=1` rewrites the pages.
 
 use std::process::Command;
 
@@ -17,33 +17,24 @@ fn check_page(file: &str, title: &str, body: &str) {
     assert!(read(&path) == page, "{file} is out of date: run `{REGENERATE}`");
 }
 
-/// Returns the help text of a command and its subcommands. `words` is the command line, starting with the program's
-/// name.
-fn help_sections(program: &std::path::Path, words: &[&str]) -> String {
+/// Returns the member's help text as a Markdown section.
+fn help_section() -> String {
+    let mut command = Command::new(quorate_testbed::program("quorate-node"));
     // Clear the environment, because the help text shows the current values of environment variables.
-    let output = Command::new(program).args(&words[1..]).arg("--help").env_clear().output().expect("the program runs");
+    let output = command.arg("--help").env_clear().output().expect("the program runs");
     let help = String::from_utf8(output.stdout).expect("help is UTF-8");
-    assert!(output.status.success() && help.contains("Usage:"), "{words:?} --help printed: {help}");
+    assert!(output.status.success() && help.contains("Usage:"), "--help printed: {help}");
     let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
-    let mut text = format!("\n## {}\n\n```text\n{}\n```\n", words.join(" "), lines.join("\n"));
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-    for name in listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
-        if !name.is_empty() && name != "help" {
-            let mut subcommand = words.to_vec();
-            subcommand.push(name);
-            text.push_str(&help_sections(program, &subcommand));
-        }
-    }
-    text
+    format!("\n## quorate-node\n\n```text\n{}\n```\n", lines.join("\n"))
 }
 
 #[test]
 fn the_command_reference_is_current() {
     let sections = [
-        "The container image includes these programs. See also [etcd flags](etcd-flags.md).\n".to_owned(),
-        help_sections(&quorate_testbed::program("quorate-node"), &["quorate-node"]),
-        help_sections(&quorate_testbed::program("quorate-backup"), &["quorate-backup"]),
-        help_sections(&quorate_testbed::program("quorate-tx"), &["quorate-tx"]),
+        "These are the flags of a member. See also [etcd flags](etcd-flags.md). The program `quorate-backup` has the commands and flags of\n\
+         [`quoratectl backup`](quoratectl.md#quoratectl-backup).\n"
+            .to_owned(),
+        help_section(),
     ];
     check_page("docs/reference/cli.md", "Member commands", &sections.concat());
 }

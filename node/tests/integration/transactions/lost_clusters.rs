@@ -102,8 +102,8 @@ impl StalledTransaction {
     #[track_caller]
     fn expect(&self, at: usize, words: &str, code: i32, text: &str) {
         let words = words.replace("ID", &self.id);
-        let result = run(Command::new(quorate_testbed::program("quorate-tx"))
-            .args(["--endpoint", &self.url(at)])
+        let result = run(Command::new(quorate_testbed::program("quoratectl"))
+            .args(["--endpoints", &self.url(at), "--command-timeout=90s", "tx"])
             .args(words.split(' ')));
         assert!(result.0 == code && result.1.contains(text), "{words}: {result:?}");
     }
@@ -137,7 +137,7 @@ async fn a_commit_completes_after_a_restore_even_if_the_backup_lacks_the_decisio
         // restore.
         let unknown = pb::ExecuteRequest { client_id: CLIENT_ID.replace("-0001-", "-0002-"), ..request() };
         assert!(client.execute(unknown).await.unwrap_err().message().contains("too old"));
-        stalled.expect(COORDINATOR, "a: if x=new put x=next b: if x=new put x=next", 0, "COMMITTED");
+        stalled.expect(COORDINATOR, "execute a: if x=new put x=next b: if x=new put x=next", 0, "COMMITTED");
     }
 }
 
@@ -153,10 +153,10 @@ async fn a_transaction_waits_for_an_administrator_if_no_cluster_knows_its_outcom
         stalled.restore(B, token).await;
         assert!(stalled.member(B).put("x", "other").await.unwrap_err().message().contains(&stalled.id));
         stalled.expect(COORDINATOR, "list", 0, "restored without its outcome");
-        stalled.expect(COORDINATOR, "show ID", 2, "put x=new");
-        stalled.expect(COORDINATOR, "resolve ID commit", 2, "never prepared");
-        stalled.expect(resolver, "resolve ID", 2, "give decision");
-        stalled.expect(resolver, "resolve ID abort", 1, "ABORT");
+        stalled.expect(COORDINATOR, "show ID", 0, "put x=new");
+        stalled.expect(COORDINATOR, "resolve ID --decision commit", 1, "never prepared");
+        stalled.expect(resolver, "resolve ID", 1, "give decision");
+        stalled.expect(resolver, "resolve ID --decision abort", 0, "ABORT");
         stalled.await_idle(COORDINATOR).await;
         assert_eq!(stalled.member(B).get("x").await.unwrap(), None);
         is_untouched(stalled.member(B), &["x"]).await;
@@ -174,7 +174,7 @@ async fn a_manual_decision_is_refused_while_a_reachable_participant_has_no_quoru
     stalled.restore(COORDINATOR, None).await;
     stalled.restore(B, None).await;
     for resolver in [B, COORDINATOR] {
-        stalled.expect(resolver, "resolve ID abort", 2, "check that it has a quorum");
+        stalled.expect(resolver, "resolve ID --decision abort", 1, "check that it has a quorum");
     }
     stalled.clusters[A].run(1, "new");
     until("b commits", || async { stalled.member(B).get("x").await.ok()? }).await;
@@ -185,14 +185,14 @@ async fn a_manual_decision_is_refused_while_a_reachable_participant_has_no_quoru
 async fn an_unreachable_participant_can_be_abandoned_and_still_commits_if_it_returns() {
     let mut stalled = StalledTransaction::start().await;
     stalled.commit_without_b().await;
-    stalled.expect(COORDINATOR, "--gone a resolve ID", 2, "is reachable");
+    stalled.expect(COORDINATOR, "resolve ID --gone a", 1, "is reachable");
     stalled.expect(
         COORDINATOR,
-        "--gone b resolve ID abort",
-        2,
+        "resolve ID --gone b --decision abort",
+        1,
         "decided otherwise: leave decision out; could not ask participant \"b\"",
     );
-    stalled.expect(COORDINATOR, "--gone b resolve ID", 0, "b (abandoned");
+    stalled.expect(COORDINATOR, "resolve ID --gone b", 0, "b (abandoned");
     stalled.await_idle(COORDINATOR).await;
     stalled.expect(COORDINATOR, "show ID", 0, "put x=new");
     stalled.clusters[B].run(0, "new");
@@ -243,6 +243,6 @@ async fn a_resolution_names_a_participant_that_the_deciding_cluster_does_not_lis
         "could not ask participant \"a\" (cluster ID {:x}), because this cluster does not list it",
         a.expect("a has an identity").cluster_id
     );
-    stalled.expect(B, "--coordinator-is-gone resolve ID", 2, &unasked);
-    stalled.expect(B, "--coordinator-is-gone resolve ID commit", 0, &unasked);
+    stalled.expect(B, "resolve ID --coordinator-is-gone", 1, &unasked);
+    stalled.expect(B, "resolve ID --coordinator-is-gone --decision commit", 0, &unasked);
 }

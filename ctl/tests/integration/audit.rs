@@ -1,6 +1,7 @@
 //! Tests the exit codes of `quorate-audit`: 0 on success, 1 on a violation, and 2 if the input cannot be checked.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -14,7 +15,7 @@ fn file(name: &str, text: &str) -> PathBuf {
 }
 
 fn exit_code(args: &[&Path]) -> Option<i32> {
-    Command::new(env!("CARGO_BIN_EXE_quorate-audit")).args(args).output().unwrap().status.code()
+    Command::new(env!("CARGO_BIN_EXE_quoratectl")).arg0("quorate-audit").args(args).output().unwrap().status.code()
 }
 
 fn stored() -> Kv {
@@ -47,7 +48,7 @@ fn the_exit_code_reports_the_result_of_a_history_check() {
 /// its second write.
 #[test]
 fn the_documented_history_passes_unless_a_token_is_stale() {
-    let page = include_str!("../../../../docs/develop/checking-histories.md");
+    let page = include_str!("../../../docs/develop/checking-histories.md");
     let shown = page.split("```jsonl\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     let judged = |name, text: &str| exit_code(&[Path::new("--fenced"), Path::new("stock"), &file(name, text)]);
     assert_eq!(judged("fenced.jsonl", shown), Some(0));
