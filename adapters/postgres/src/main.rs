@@ -87,7 +87,7 @@ async fn run(cli: Cli) -> Result<()> {
     match cli.command.unwrap_or(Command::Serve) {
         Command::Serve => serve(config, ledger).await?,
         Command::Check => {
-            config.tls.as_ref().map(tls::acceptor).transpose()?;
+            config.tls.as_ref().map(tls::check_files).transpose()?;
             ledger.check_statements().await?;
             recovery::check_clusters(&config).await?;
             let names: Vec<&str> = config.statements.keys().map(String::as_str).collect();

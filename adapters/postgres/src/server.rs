@@ -23,7 +23,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(60);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 
 pub async fn serve(config: Arc<AdapterConfig>, ledger: Arc<Ledger>) -> Result<()> {
-    config.tls.as_ref().map(tls::acceptor).transpose()?;
+    config.tls.as_ref().map(tls::check_files).transpose()?;
     let address = config.listen;
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
     tracing::info!(address = %listener.local_addr()?, tls = config.tls.is_some(), "serving coordinators");
@@ -55,7 +55,7 @@ async fn authenticate(config: &AdapterConfig, ledger: Arc<Ledger>, socket: TcpSt
         serve_calls(socket, ledger, Ok(())).await;
         return Ok(());
     };
-    let stream = timeout(HANDSHAKE_TIMEOUT, tls::acceptor(tls)?.accept(socket)).await??;
+    let stream = timeout(HANDSHAKE_TIMEOUT, tls::accept(tls, socket)).await??;
     let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).context("no client certificate")?;
     // Reject each call instead of closing the connection, so that the caller receives the reason.
     let access = tls::authorize(tls, leaf).map_err(|error| Status::permission_denied(error.to_string()));

@@ -11,26 +11,46 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use quorate_trust::{ClientVerifier, ServerCheck, ServerVerifier, TrustStore, normalize_pem, parse_certificates};
+use quorate_trust::{
+    ClientVerifier, ServerCheck, ServerVerifier, TrustStore, normalize_pem, parse_certificates, prefers_p384,
+    without_p384,
+};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::Acceptor;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, InconsistentKeys, ServerConfig};
+use tokio::net::TcpStream;
 use tokio_postgres_rustls::MakeRustlsConnect;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
 use x509_parser::extensions::GeneralName;
 
 use crate::config::{DatabaseConfig, ListenerTls, TrustedRoots};
 use crate::text::read_bytes;
 use crate::url::TlsMode;
 
-pub fn acceptor(tls: &ListenerTls) -> Result<TlsAcceptor> {
-    let mut config = ServerConfig::builder_with_provider(quorate_trust::provider().into())
+/// Performs the server side of a handshake.
+pub async fn accept(tls: &ListenerTls, socket: TcpStream) -> Result<TlsStream<TcpStream>> {
+    let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+    let provider = quorate_trust::provider();
+    let provider = if prefers_p384(&start.client_hello()) { provider } else { without_p384(provider) };
+    Ok(start.into_stream(server_config(tls, provider)?.into()).await?)
+}
+
+/// Checks that the listener's files are usable.
+pub fn check_files(tls: &ListenerTls) -> Result<()> {
+    server_config(tls, quorate_trust::provider()).map(drop)
+}
+
+fn server_config(tls: &ListenerTls, provider: CryptoProvider) -> Result<ServerConfig> {
+    let mut config = ServerConfig::builder_with_provider(provider.into())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(Arc::new(ClientVerifier::new(roots(&tls.ca)?)))
         .with_cert_resolver(identity(&tls.cert, &tls.key)?);
     config.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(Arc::new(config).into())
+    Ok(config)
 }
 
 /// As in libpq, the certificate chain is verified whenever a CA is configured, and the host name only in `verify-full`.
@@ -94,4 +114,41 @@ fn identity(cert: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>> {
 
 fn roots(path: &Path) -> Result<TrustStore> {
     TrustStore::new(certificates(path)?).with_context(|| format!("{} has an invalid CA certificate", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use quorate_testbed::TempCa;
+    use rustls::HandshakeKind;
+    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsConnector;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_listener_accepts_the_first_key_share_of_a_client() -> Result<()> {
+        let test_ca = TempCa::generate();
+        let own = test_ca.issue("adapter");
+        let tls = ListenerTls { cert: own.cert, key: own.key, ca: test_ca.ca(), allowed_names: Vec::new() };
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        for groups in [&[X25519, SECP256R1, SECP384R1][..], &[SECP384R1], &[SECP256R1]] {
+            let provider = CryptoProvider { kx_groups: groups.to_vec(), ..quorate_trust::provider() };
+            let config = ClientConfig::builder_with_provider(provider.into())
+                .with_safe_default_protocol_versions()?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(
+                    roots(&tls.ca)?,
+                    ServerCheck::ChainOnly,
+                )))
+                .with_client_cert_resolver(identity(&tls.cert, &tls.key)?);
+            let socket = TcpStream::connect(listener.local_addr()?).await?;
+            let connecting = TlsConnector::from(Arc::new(config)).connect(Ipv4Addr::LOCALHOST.into(), socket);
+            let (_client, accepted) = tokio::join!(connecting, accept(&tls, listener.accept().await?.0));
+            assert_eq!(accepted?.get_ref().1.handshake_kind(), Some(HandshakeKind::Full), "{groups:?}");
+        }
+        Ok(())
+    }
 }

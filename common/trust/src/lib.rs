@@ -13,6 +13,7 @@
 
 mod encoding;
 mod fault;
+mod key_exchange;
 mod names;
 #[cfg(feature = "p521")]
 mod p521;
@@ -31,6 +32,7 @@ use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
 pub use fault::ChainFault;
+pub use key_exchange::{prefers_p384, without_p384};
 pub use names::{common_name, former_common_name};
 pub use path::Purpose;
 pub use probe::presented_chain;
@@ -55,7 +57,7 @@ pub fn provider() -> CryptoProvider {
 
 #[allow(deprecated, reason = "ring has no post-quantum algorithms; docs/limitations.md says so")]
 fn ring_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    CryptoProvider { kx_groups: key_exchange::GROUPS.to_vec(), ..rustls::crypto::ring::default_provider() }
 }
 
 /// Repairs PEM text that an editor, a template or `cat` has changed: it removes byte order marks and indentation,

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use quorate_trust::prefers_p384;
+use rustls::server::Acceptor;
 use rustls::{CertificateError, OtherError, PeerIncompatible};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{ClientAddress, Listener, ListenerGroup, Mode, Served, Stream};
@@ -68,8 +70,11 @@ impl ListenerGroup {
                 (Mode::Required, false) => bail!("the caller sent plain text, but this port requires TLS"),
                 (Mode::Disabled, true) => bail!("the caller started a TLS handshake, but TLS is disabled on this port"),
                 (Mode::Preferred | Mode::Required, true) => {
-                    let secured =
-                        TlsAcceptor::from(self.loaded()?.server.clone()).accept(stream).await.map_err(explain_error)?;
+                    let loaded = self.loaded()?;
+                    let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await.map_err(explain_error)?;
+                    let config =
+                        if prefers_p384(&start.client_hello()) { &loaded.server_with_p384 } else { &loaded.server };
+                    let secured = start.into_stream(config.clone()).await.map_err(explain_error)?;
                     Ok(Stream::secured(secured.into(), self.revocations.as_ref())?)
                 }
             }

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use quorate_trust::{KEY_TYPES, TrustEffect, TrustStore, is_version_1, normalize_pem};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
@@ -81,6 +82,8 @@ impl Content {
 /// The server and client configurations built from the files.
 pub(super) struct Loaded {
     pub server: Arc<ServerConfig>,
+    /// Replaces `server` for a client that [prefers P-384](quorate_trust::prefers_p384).
+    pub server_with_p384: Arc<ServerConfig>,
     /// The configuration for outgoing connections. Present if there are trusted CAs, or with `--peer-auto-tls`.
     pub client: Option<Arc<ClientConfig>>,
     /// Identifies callers by their certificates. Present if there are trusted CAs.
@@ -142,7 +145,6 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, protocols: &Tl
         trusted = certificates(pem, &file)?;
         roots = trust_store(trusted.clone(), &file)?;
     }
-    let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(protocols.versions)?;
     let mut additional = TrustStore::default();
     if let (Some(pem), Some(path)) = (&content.additional, &paths.additional) {
         let file = paths.named(ADDITIONAL, path);
@@ -150,16 +152,23 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, protocols: &Tl
     }
     let callers = || Arc::new(Callers::new(roots.clone(), additional, rule.clone()));
     let callers = (!roots.is_empty()).then(callers);
-    let mut server = match callers.clone() {
-        None => builder.with_no_client_auth(),
-        Some(callers) => builder.with_client_cert_verifier(callers),
-    }
-    .with_single_cert(chain.clone(), key.clone_key())
-    .with_context(pair)?;
-    // Disable TLS session resumption, because a resumed session would stay valid after its CA is removed.
-    server.send_tls13_tickets = 0;
-    server.session_storage = Arc::new(NoServerSessionStorage {});
-    server.alpn_protocols = protocols.alpn.iter().map(|protocol| protocol.to_vec()).collect();
+    let server_config = |provider: CryptoProvider| {
+        let builder =
+            ServerConfig::builder_with_provider(provider.into()).with_protocol_versions(protocols.versions)?;
+        let mut server = match callers.clone() {
+            None => builder.with_no_client_auth(),
+            Some(callers) => builder.with_client_cert_verifier(callers),
+        }
+        .with_single_cert(chain.clone(), key.clone_key())
+        .with_context(pair)?;
+        // Disable TLS session resumption, because a resumed session would stay valid after its CA is removed.
+        server.send_tls13_tickets = 0;
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.alpn_protocols = protocols.alpn.iter().map(|protocol| protocol.to_vec()).collect();
+        anyhow::Ok(Arc::new(server))
+    };
+    let server = server_config(quorate_trust::without_p384(CryptoProvider::clone(provider)))?;
+    let server_with_p384 = server_config(CryptoProvider::clone(provider))?;
     let client = match roots.is_empty() {
         // The peer port has no CAs only with --peer-auto-tls. In that mode, the certificates of peers are not verified.
         true if rule.role == Role::Peer => {
@@ -173,7 +182,8 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, protocols: &Tl
         }
     };
     Ok(Loaded {
-        server: Arc::new(server),
+        server,
+        server_with_p384,
         client,
         callers,
         facts,

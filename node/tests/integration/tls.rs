@@ -12,12 +12,16 @@ use quorate_proto::admin::v1::admin_client::AdminClient;
 use quorate_proto::admin::v1::{StatusRequest, StatusResponse};
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_testbed::{Testbed, initial_cluster};
+use quorate_testbed::{TempCa, Testbed, initial_cluster};
+use quorate_trust::{ServerCheck, ServerVerifier, TrustStore};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, SanType,
     date_time_ymd,
 };
 use rustix::process::Signal;
+use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup};
+use rustls::{HandshakeKind, NamedGroup};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 const CLUSTER: &str = "u-1";
@@ -614,4 +618,50 @@ async fn clients_connect_to_unix_sockets_with_and_without_tls() {
         cluster.log(0).contains(&format!("pid={}\"", std::process::id())),
         "the audit log names the client process"
     );
+}
+
+/// Offers `groups` with a key share for the first. Returns the negotiated group, and whether the member asked for
+/// another key share.
+async fn key_exchange(port: u16, groups: &[&'static dyn SupportedKxGroup]) -> (Option<NamedGroup>, bool) {
+    let provider = CryptoProvider { kx_groups: groups.to_vec(), ..quorate_trust::provider() };
+    let config = rustls::ClientConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports them")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(TrustStore::default(), ServerCheck::None)))
+        .with_no_client_auth();
+    let socket = tokio::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.expect("connects");
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+    let stream = connector.connect(Ipv4Addr::LOCALHOST.into(), socket).await.expect("a handshake");
+    let connection = stream.get_ref().1;
+    let group = connection.negotiated_key_exchange_group().map(SupportedKxGroup::name);
+    (group, connection.handshake_kind() == Some(HandshakeKind::FullWithHelloRetryRequest))
+}
+
+#[tokio::test]
+async fn every_listener_accepts_the_first_key_share_of_a_client() {
+    let test_ca = TempCa::generate();
+    let (own, trusted) = (test_ca.issue("server"), test_ca.ca());
+    let mut flags = Vec::new();
+    for listener in ["peer", "admin"] {
+        flags.push(format!("--{listener}-tls-mode=preferred"));
+        for (flag, path) in [("cert-file", &own.cert), ("key-file", &own.key), ("trusted-ca-file", &trusted)] {
+            flags.push(format!("--{listener}-{flag}={}", path.display()));
+        }
+    }
+    let bed = Testbed::start_tls(1, &test_ca, &Vec::from_iter(flags.iter().map(String::as_str)));
+    let ports = &bed.members[0].ports;
+    for port in [ports.client, ports.peer, ports.admin] {
+        for groups in [
+            &[X25519, SECP256R1, SECP384R1][..],
+            &[SECP384R1, X25519],
+            &[SECP256R1, SECP384R1],
+            &[SECP384R1],
+            &[SECP256R1],
+        ] {
+            assert_eq!(key_exchange(port, groups).await, (Some(groups[0].name()), false), "{groups:?}");
+        }
+        let of_own_programs = quorate_trust::provider().kx_groups;
+        assert_eq!(key_exchange(port, &of_own_programs).await, (Some(NamedGroup::X25519), false));
+    }
 }
