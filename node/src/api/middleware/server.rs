@@ -52,6 +52,9 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// connection is closed above this limit. With the default of 20, a one-second stall of the member would close a busy
 /// connection, with all its watches and lease keep-alives.
 const PENDING_RESETS_MAX: usize = 4_096;
+/// A connection is closed after this many of its streams have violated HTTP/2. The library remembers such a stream, and
+/// the buffer estimate misses it if the client resets the stream before the member does.
+const PROTOCOL_ERRORS_MAX: usize = 1_024;
 
 /// While connections are scarce, a connection is closed if it makes no authenticated call within this time.
 const LOGIN_WITHIN: Duration = Duration::from_secs(5);
@@ -188,7 +191,7 @@ fn builder() -> Builder<TokioExecutor> {
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .max_header_list_size(METADATA_BYTES_MAX)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-        .max_local_error_reset_streams(None);
+        .max_local_error_reset_streams(PROTOCOL_ERRORS_MAX);
     builder
 }
 

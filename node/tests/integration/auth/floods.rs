@@ -1,4 +1,4 @@
-//! Silent, slow, unread and half-finished requests on every port of a member that is sized for 128 MiB.
+//! Silent, slow, unread, reset and half-finished requests on every port of a member that is sized for 128 MiB.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_testbed::{Testbed, TestbedMember};
 use serde_json::json;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpSocket, TcpStream};
 
 use super::enable;
@@ -17,6 +17,10 @@ const GROWTH_KIB_MAX: u64 = 48 << 10;
 /// A member may stop reading, so a flood ends when it has written what it can in this time.
 const WRITE_TIME: Duration = Duration::from_secs(3);
 const GRPC: (&str, &str) = ("content-type", "application/grpc");
+const DATA: u8 = 0;
+const RST_STREAM: u8 = 3;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
@@ -203,4 +207,93 @@ async fn no_flood_takes_what_users_and_probes_need() {
     ] {
         flooded.withstands(ports.client, &flood).await;
     }
+}
+
+/// Opens an HTTP/2 connection with the default settings.
+async fn connect_http2(port: u16) -> BufReader<TcpStream> {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    stream.write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, 0, &[])].concat()).await.unwrap();
+    BufReader::new(stream)
+}
+
+/// Sends `bytes`, and reads until `count` frames of the type `awaited` have arrived. Fails if the member ends the
+/// connection.
+async fn exchange(
+    stream: &mut BufReader<TcpStream>,
+    bytes: &[u8],
+    awaited: u8,
+    mut count: usize,
+) -> std::io::Result<()> {
+    stream.write_all(bytes).await?;
+    while count > 0 {
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).await?;
+        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+        stream.read_exact(&mut payload).await?;
+        if head[3] == GOAWAY {
+            return Err(std::io::Error::other(format!("GOAWAY {}", payload[8..].escape_ascii())));
+        }
+        count -= usize::from(head[3] == awaited);
+    }
+    Ok(())
+}
+
+/// Some proxies send an empty frame after each message.
+#[tokio::test]
+async fn a_connection_survives_empty_data_frames_between_messages() {
+    let bed = Testbed::start(1, &[]);
+    let mut stream = connect_http2(bed.members[0].ports.client).await;
+    let call = header_block("POST", "/etcdserverpb.Lease/LeaseKeepAlive", &[GRPC]);
+    stream.write_all(&frame(1, 4, 1, &call)).await.unwrap();
+    let keep_alive = [frame(DATA, 0, 1, &[0, 0, 0, 0, 2, 8, 1]), frame(DATA, 0, 1, &[])].concat();
+    for number in 1..=300 {
+        exchange(&mut stream, &keep_alive, DATA, 1).await.unwrap_or_else(|error| panic!("message {number}: {error}"));
+    }
+}
+
+/// The HTTP/2 library remembers the streams that the member resets. Each connection stays open after its burst, so the
+/// memory of all bursts would add up.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: `cargo xtask test slow`"]
+async fn a_flood_of_reset_streams_takes_a_bounded_amount_of_memory() {
+    const CONNECTIONS: usize = 12;
+    const BATCHES: u32 = 100;
+    const BATCH_STREAMS: u32 = 100;
+    // The member answers this call before the request is complete, and therefore resets it.
+    let unknown = header_block("POST", "/a.B/C", &[GRPC]);
+    let refused = |id| frame(1, 4, id, &unknown);
+    // The member resets a stream without the required headers, but the client's reset replaces that frame.
+    let malformed = |id| [frame(1, 5, id, &[0x83]), frame(RST_STREAM, 0, id, &[0, 0, 0, 8])].concat();
+    let floods = [
+        ("anonymous refusals", false, &refused as &dyn Fn(u32) -> Vec<u8>, (RST_STREAM, BATCH_STREAMS as usize)),
+        ("a user's refusals", true, &refused, (RST_STREAM, BATCH_STREAMS as usize)),
+        ("a user's malformed requests", true, &malformed, (PING, 1)),
+    ];
+    let mut growth_kib = Vec::new();
+    for (name, logs_in, request, (awaited, count)) in floods {
+        let Flooded { bed, app, idle_kib, .. } = Flooded::start().await;
+        let member = &bed.members[0];
+        let watch = header_block("POST", "/etcdserverpb.Watch/Watch", &[GRPC, ("token", app.token())]);
+        let mut connections = Vec::new();
+        for _ in 0..CONNECTIONS {
+            let mut stream = connect_http2(member.ports.client).await;
+            if logs_in {
+                stream.write_all(&frame(1, 4, 1, &watch)).await.unwrap();
+            }
+            for batch in 0..BATCHES {
+                let ids = (0..BATCH_STREAMS).map(|number| 2 * (batch * BATCH_STREAMS + number) + 3);
+                let bytes = Vec::from_iter(ids.flat_map(request).chain(frame(PING, 0, 0, &[0; 8])));
+                let answered = tokio::time::timeout(WRITE_TIME, exchange(&mut stream, &bytes, awaited, count)).await;
+                if !matches!(answered, Ok(Ok(()))) {
+                    break;
+                }
+            }
+            connections.push(stream);
+        }
+        app.ok("KV/Put", key("app/k")).await;
+        growth_kib.push((name, anonymous_kib(member).saturating_sub(idle_kib)));
+    }
+    println!("growth in KiB: {growth_kib:?}");
+    assert!(growth_kib.iter().all(|(_, kib)| *kib < GROWTH_KIB_MAX / 2), "growth in KiB: {growth_kib:?}");
 }

@@ -1,7 +1,9 @@
 //! Estimates what the HTTP library holds for one connection, from the bytes that pass in each direction. Pure.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
+use super::resets::ResetStreams;
 use crate::api::middleware::authority::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, HEADERS, PREFACE};
 
 const DATA: u8 = 0;
@@ -25,6 +27,12 @@ struct FrameHead {
     kind: u8,
     flags: u8,
     stream: u32,
+}
+
+impl FrameHead {
+    fn ends_stream(self) -> bool {
+        matches!(self.kind, DATA | HEADERS) && self.flags & END_STREAM != 0
+    }
 }
 
 /// Finds the HTTP/2 frames in one direction of a connection.
@@ -55,16 +63,23 @@ impl FrameScanner {
 }
 
 #[derive(Default, Debug)]
+struct OpenStream {
+    data_bytes: usize,
+    is_request_complete: bool,
+}
+
+#[derive(Default, Debug)]
 pub(super) struct BufferEstimate {
     preface_seen: usize,
     is_http1: bool,
     inbound: FrameScanner,
     outbound: FrameScanner,
     last_stream: u32,
-    /// The streams whose response has not been written completely, with the data that each has received.
-    streams: BTreeMap<u32, usize>,
-    /// The sum of `streams`.
+    /// The streams whose response has not been written completely.
+    streams: BTreeMap<u32, OpenStream>,
+    /// The data that `streams` have received.
     stream_data: usize,
+    resets: ResetStreams,
     /// The encoded size of the headers that are still incomplete.
     partial_headers: usize,
     /// Whether the current frame completes those headers.
@@ -77,7 +92,7 @@ pub(super) struct BufferEstimate {
 
 impl BufferEstimate {
     /// Returns the memory that the requests in `bytes` can take before the server has admitted or refused them.
-    pub fn received(&mut self, mut bytes: &[u8], calls: usize) -> usize {
+    pub fn received(&mut self, mut bytes: &[u8], calls: usize, now: Instant) -> usize {
         let expected = &PREFACE[self.preface_seen..];
         let count = expected.len().min(bytes.len());
         self.is_http1 |= bytes[..count] != expected[..count];
@@ -92,7 +107,7 @@ impl BufferEstimate {
         (self.preface_seen, bytes) = (self.preface_seen + count, &bytes[count..]);
         self.since_idle = bytes.len() + if self.streams.is_empty() { 0 } else { self.since_idle };
         let mut burst = 0;
-        while let Some(FrameHead { length, kind, flags, stream }) = self.inbound.next(&mut bytes) {
+        while let Some(head @ FrameHead { length, kind, flags, stream }) = self.inbound.next(&mut bytes) {
             if std::mem::replace(
                 &mut self.ends_headers,
                 matches!(kind, HEADERS | CONTINUATION) && flags & END_HEADERS != 0,
@@ -103,19 +118,31 @@ impl BufferEstimate {
                 HEADERS | CONTINUATION => {
                     if stream > self.last_stream {
                         self.last_stream = stream;
-                        self.streams.insert(stream, 0);
+                        self.streams.insert(stream, OpenStream::default());
                     }
                     if flags & END_HEADERS == 0 {
                         self.partial_headers += length;
                     }
                     burst += STREAM_BYTES + length * HPACK_FACTOR;
                 }
-                DATA if let Some(data) = self.streams.get_mut(&stream) => {
-                    *data += length;
+                DATA if let Some(open) = self.streams.get_mut(&stream) => {
+                    open.data_bytes += length;
                     self.stream_data += length;
                 }
-                RST_STREAM => self.close(stream),
+                RST_STREAM => {
+                    // The member may have queued its own reset for an incomplete request. The library then discards
+                    // that frame, but remembers the stream.
+                    if self.streams.get(&stream).is_some_and(|open| !open.is_request_complete) {
+                        self.resets.add(now);
+                    }
+                    self.close(stream);
+                }
                 _ => {}
+            }
+            if head.ends_stream()
+                && let Some(open) = self.streams.get_mut(&stream)
+            {
+                open.is_request_complete = true;
             }
         }
         if self.ends_headers && self.inbound.payload_left == 0 {
@@ -124,20 +151,23 @@ impl BufferEstimate {
         burst
     }
 
-    pub fn sent(&mut self, mut bytes: &[u8]) {
+    pub fn sent(&mut self, mut bytes: &[u8], now: Instant) {
         if self.is_http1 {
             self.partial_headers = 0;
             return;
         }
-        while let Some(FrameHead { kind, flags, stream, .. }) = self.outbound.next(&mut bytes) {
-            if kind == RST_STREAM || (matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0) {
-                self.close(stream);
+        while let Some(head) = self.outbound.next(&mut bytes) {
+            if head.kind == RST_STREAM {
+                self.resets.add(now);
+            }
+            if head.kind == RST_STREAM || head.ends_stream() {
+                self.close(head.stream);
             }
         }
     }
 
     fn close(&mut self, stream: u32) {
-        self.stream_data -= self.streams.remove(&stream).unwrap_or(0);
+        self.stream_data -= self.streams.remove(&stream).map_or(0, |open| open.data_bytes);
     }
 
     /// The number of bytes that can be read without beginning many requests.
@@ -155,12 +185,14 @@ impl BufferEstimate {
     pub fn held_bytes(&self, calls: usize, consumed_bytes: usize, is_anonymous: bool) -> usize {
         let headers = self.partial_headers.max(self.longest_headers) * if self.is_http1 { 2 } else { HPACK_FACTOR };
         let data = if is_anonymous { self.since_idle } else { self.stream_data.saturating_sub(consumed_bytes) };
-        self.streams.len().saturating_sub(calls) * STREAM_BYTES + headers.min(HEADER_LIST_BYTES_MAX) + data
+        let streams = self.streams.len().saturating_sub(calls) * STREAM_BYTES + self.resets.held_bytes();
+        streams + headers.min(HEADER_LIST_BYTES_MAX) + data
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::resets::RESET_STREAM_BYTES;
     use super::*;
 
     fn frame(kind: u8, flags: u8, stream: u8, length: u8) -> Vec<u8> {
@@ -169,24 +201,42 @@ mod tests {
 
     fn after(frames: &[Vec<u8>], read_bytes: usize) -> BufferEstimate {
         let mut estimate = BufferEstimate::default();
-        [PREFACE, &frames.concat()].concat().chunks(read_bytes).for_each(|bytes| _ = estimate.received(bytes, 0));
+        [PREFACE, &frames.concat()]
+            .concat()
+            .chunks(read_bytes)
+            .for_each(|bytes| _ = estimate.received(bytes, 0, Instant::now()));
         estimate
     }
 
     #[test]
     fn a_stream_is_charged_until_it_is_admitted_answered_or_reset() {
         for read_bytes in [1, 7, 1_000] {
-            let requests =
-                [frame(HEADERS, END_HEADERS, 1, 9), frame(HEADERS, END_HEADERS, 3, 0), frame(DATA, 0, 1, 200)];
+            let requests = [
+                frame(HEADERS, END_HEADERS, 1, 9),
+                frame(HEADERS, END_HEADERS | END_STREAM, 3, 0),
+                frame(DATA, 0, 1, 200),
+            ];
             let mut estimate = after(&requests, read_bytes);
             assert_eq!([0, 2].map(|calls| estimate.held_bytes(calls, 0, false)), [2 * STREAM_BYTES + 200, 200]);
-            estimate.sent(&frame(HEADERS, END_HEADERS, 1, 5));
-            estimate.received(&frame(RST_STREAM, 0, 3, 4), 0);
+            estimate.sent(&frame(HEADERS, END_HEADERS, 1, 5), Instant::now());
+            estimate.received(&frame(RST_STREAM, 0, 3, 4), 0, Instant::now());
             assert_eq!(estimate.held_bytes(0, 50, false), STREAM_BYTES + 150);
-            frame(DATA, END_STREAM, 1, 5).chunks(read_bytes).for_each(|bytes| estimate.sent(bytes));
-            estimate.received(&frame(DATA, 0, 1, 200), 0);
+            frame(DATA, END_STREAM, 1, 5).chunks(read_bytes).for_each(|bytes| estimate.sent(bytes, Instant::now()));
+            estimate.received(&frame(DATA, 0, 1, 200), 0, Instant::now());
             assert_eq!(estimate.held_bytes(0, 0, false), 0);
         }
+    }
+
+    #[test]
+    fn a_reset_is_charged_unless_the_client_cancels_a_complete_request() {
+        let (request, reset) = (frame(HEADERS, END_HEADERS, 1, 0), frame(RST_STREAM, 0, 1, 4));
+        let cancelled = after(&[request.clone(), frame(DATA, END_STREAM, 1, 5), reset.clone()], 7);
+        assert_eq!(cancelled.held_bytes(0, 0, false), 0);
+        let incomplete = after(&[request.clone(), reset.clone()], 7);
+        assert_eq!(incomplete.held_bytes(0, 0, false), RESET_STREAM_BYTES);
+        let mut refused = after(&[request], 7);
+        refused.sent(&[frame(HEADERS, END_HEADERS | END_STREAM, 1, 5), reset].concat(), Instant::now());
+        assert_eq!(refused.held_bytes(0, 0, false), RESET_STREAM_BYTES);
     }
 
     #[test]
@@ -194,13 +244,13 @@ mod tests {
         let (mut estimate, last) = (after(&[frame(HEADERS, 0, 1, 100)], 3), frame(CONTINUATION, END_HEADERS, 1, 2));
         for byte in last {
             assert_eq!(estimate.held_bytes(1, 0, false), 100 * HPACK_FACTOR);
-            estimate.received(&[byte], 0);
+            estimate.received(&[byte], 0, Instant::now());
         }
         assert_eq!(estimate.held_bytes(1, 0, false), 0);
         let mut estimate = BufferEstimate::default();
-        estimate.received(b"POST / HTT", 0);
+        estimate.received(b"POST / HTT", 0, Instant::now());
         assert_eq!(estimate.held_bytes(0, 0, false), 20);
-        estimate.received(b"a body", 1);
+        estimate.received(b"a body", 1, Instant::now());
         assert_eq!(estimate.held_bytes(1, 0, false), 0);
     }
 }

@@ -1,10 +1,11 @@
 //! Charges a connection for the memory that the HTTP library holds outside any admitted call: incomplete headers,
-//! unread request data, and streams whose refusal the client does not read.
+//! unread request data, streams whose refusal the client does not read, and streams that the member has reset.
 //!
 //! The library reports none of this, so it is estimated from the frames. An anonymous connection that exceeds its
 //! budget is closed. Any other connection is not read until its handlers have caught up.
 
 mod estimate;
+mod resets;
 
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
@@ -140,7 +141,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for MeteredStream<S> {
             ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
         }
         let connection = &this.memory.account().connection;
-        let burst_bytes = this.estimate.received(&buffer.filled()[before..], connection.calls.load(Relaxed));
+        let calls = connection.calls.load(Relaxed);
+        let burst_bytes = this.estimate.received(&buffer.filled()[before..], calls, Instant::now());
         connection.burst_bytes.fetch_add(burst_bytes, Relaxed);
         // A read that fails must return no data.
         Poll::Ready(this.charge().inspect_err(|_| buffer.set_filled(before)))
@@ -151,7 +153,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MeteredStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let written = ready!(Pin::new(&mut this.stream).poll_write(context, bytes))?;
-        this.estimate.sent(&bytes[..written]);
+        this.estimate.sent(&bytes[..written], Instant::now());
         Poll::Ready(this.charge().map(|()| written))
     }
 
