@@ -4,4 +4,5 @@ mod chart;
 mod follower;
 mod network;
 mod objects;
+mod released_pods;
 mod threat_model;
