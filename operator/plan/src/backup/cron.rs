@@ -20,7 +20,8 @@ impl CronSchedule {
         let invalid = |why: &str| {
             format!("spec.schedule is {:?} ({why}); write five fields, such as \"30 3 * * *\"", spec.schedule)
         };
-        // Accept steps such as 0/15, as CronJobs do. The parser calls them sloppy ranges.
+        // Accept steps such as 0/15, as CronJobs do. The parser calls them sloppy ranges. In both, such a step over
+        // weekdays ends at Saturday.
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).sloppy_ranges(true);
         let cron = parser.build().parse(&spec.schedule).map_err(|error| invalid(&error.to_string()))?;
         let schedule = CronSchedule { cron, zone };
@@ -39,12 +40,24 @@ impl CronSchedule {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_weekday_step_from_monday_includes_sunday() {
+    /// Returns the weekdays on which the schedule runs, with 0 for Sunday.
+    fn weekdays(field: &str) -> Vec<u64> {
         const DAY_MS: u64 = 86_400_000;
-        let spec = serde_json::json!({"clusterName": "a", "repository": {"claimName": "b"}, "schedule": "0 0 * * 1/2"});
-        let schedule = CronSchedule::parse(&serde_json::from_value(spec).unwrap()).unwrap();
         // Day 0 was a Thursday.
-        assert_eq!(schedule.next_after(2 * DAY_MS), Some(3 * DAY_MS));
+        const SUNDAY_MS: u64 = 3 * DAY_MS;
+        let schedule = format!("0 0 * * {field}");
+        let spec = serde_json::json!({"clusterName": "a", "repository": {"claimName": "b"}, "schedule": schedule});
+        let schedule = CronSchedule::parse(&serde_json::from_value(spec).unwrap()).unwrap();
+        let runs = std::iter::successors(schedule.next_after(SUNDAY_MS - 1), |last| schedule.next_after(*last));
+        runs.map(|at| (at - SUNDAY_MS) / DAY_MS).take_while(|day| *day < 7).collect()
+    }
+
+    #[test]
+    fn a_weekday_step_ends_at_saturday_as_in_a_cron_job() {
+        assert_eq!(weekdays("1/2"), [1, 3, 5]);
+        assert_eq!(weekdays("MON/3"), [1, 4]);
+        assert_eq!(weekdays("0/2"), [0, 2, 4, 6]);
+        assert_eq!(weekdays("*/2"), [0, 2, 4, 6]);
+        assert_eq!(weekdays("1-7/2"), [0, 1, 3, 5], "a range that names Sunday includes it");
     }
 }
