@@ -432,12 +432,7 @@ fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     let mut status = status.clone();
     status.last_observed_time = None;
     status.operator = None;
-    // An older CRD lacks this field, and its absence must not cause a write in every pass.
-    status.defaults.clear();
     status.data = None;
-    // An older CRD lacks these fields. They are still written promptly, because the generation or a condition changes
-    // too.
-    (status.last_valid_spec, status.last_applied_spec, status.waiting_changes) = (None, None, Vec::new());
     if let Some(raft) = &mut status.raft {
         raft.commit_index = 0;
         raft.last_applied = 0;

@@ -143,17 +143,13 @@ impl Publisher {
         for request in pass.seen.observation.inventory.iter().flat_map(|inventory| &inventory.requests) {
             let name = request.name_any();
             let Some(status) = pass.plan.report.recoveries.get(&name) else { continue };
-            let mut body = json!({
+            let body = json!({
                 "apiVersion": ConsistentRecovery::api_version(&()), "kind": ConsistentRecovery::kind(&()),
                 "metadata": {"name": name, "resourceVersion": request.metadata.resource_version},
                 "status": status,
             });
             let params = PatchParams::apply(MANAGER).force();
-            let mut result = timed(api.patch_status(&name, &params, &Patch::Apply(&body))).await;
-            if result.as_ref().is_err_and(|error| drop_undeclared(&mut body["status"], error)) {
-                result = timed(api.patch_status(&name, &params, &Patch::Apply(&body))).await;
-            }
-            match result {
+            match timed(api.patch_status(&name, &params, &Patch::Apply(&body))).await {
                 Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
                 result => drop(result?),
             }
@@ -286,7 +282,7 @@ impl Publisher {
         let renew_time = units::rfc3339(clock::now_ms());
         let operator = Some(OperatorStatus { namespace: self.home.clone(), renew_time });
         let status = ConsistentClusterStatus { operator, ..pass.status.clone() };
-        let mut body = json!({
+        let body = json!({
             "apiVersion": ConsistentCluster::api_version(&()), "kind": ConsistentCluster::kind(&()),
             // Include the UID, so that the write fails with a conflict if the cluster has been re-created.
             "metadata": {"name": identity.name, "uid": identity.uid},
@@ -294,13 +290,7 @@ impl Publisher {
         });
         let api = Api::<ConsistentCluster>::namespaced(self.client.clone(), &identity.namespace);
         let params = PatchParams::apply(MANAGER).force();
-        let result = loop {
-            let result = timed(api.patch_status(&identity.name, &params, &Patch::Apply(&body))).await;
-            if !result.as_ref().is_err_and(|error| drop_undeclared(&mut body["status"], error)) {
-                break result;
-            }
-        };
-        let written = match result {
+        let written = match timed(api.patch_status(&identity.name, &params, &Patch::Apply(&body))).await {
             // The cluster has been deleted.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => return Ok(None),
             result => result?,
@@ -320,15 +310,6 @@ impl Publisher {
     fn with_state<T>(&self, uid: &str, update: impl FnOnce(&mut PublishState) -> T) -> T {
         update(self.states.lock().expect("the lock is not poisoned").entry(uid.to_owned()).or_default())
     }
-}
-
-/// Removes the status fields that a server-side apply error lists as missing from an older CRD. Returns whether any
-/// were removed.
-fn drop_undeclared(status: &mut serde_json::Value, error: &kube::Error) -> bool {
-    let (Some(fields), kube::Error::Api(refusal)) = (status.as_object_mut(), error) else { return false };
-    let before = fields.len();
-    fields.retain(|name, _| !refusal.message.contains(&format!(".status.{name}: field not declared")));
-    fields.len() < before
 }
 
 /// Whether the cluster is paused or being deleted.

@@ -29,7 +29,6 @@ use quorate_plan::backup::{BackupEvent, BackupProblem, backup_events};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::status::UndeclaredFields;
 use super::client::request::{MANAGER, timed};
 use super::observe::cache;
 use super::queue;
@@ -49,7 +48,6 @@ struct BackupContext {
     metrics: Arc<Metrics>,
     backups: Store<ConsistentBackup>,
     schedules: Store<ConsistentScheduledBackup>,
-    undeclared: UndeclaredFields,
 }
 
 /// Runs the backup controllers until the future is dropped. They idle while the CRDs are not installed.
@@ -63,7 +61,6 @@ pub(super) async fn run(client: &Client, args: &RunArgs, metrics: Arc<Metrics>) 
         metrics,
         backups: backups.clone(),
         schedules: schedules.clone(),
-        undeclared: UndeclaredFields::default(),
     });
     let backups = Controller::for_stream(touched_backups, backups);
     let schedules = Controller::for_stream(touched_schedules, schedules);

@@ -35,8 +35,7 @@ impl BackupScope<'_> {
             backup.metadata.namespace.as_ref() == Some(&self.namespace)
                 && live.iter().all(|other| other.metadata.name != backup.metadata.name)
         });
-        let restored = cached.iter().map(|backup| self.context.undeclared.restore(ConsistentBackup::clone(backup)));
-        restored.chain(live.iter().cloned()).collect()
+        cached.iter().map(|backup| ConsistentBackup::clone(backup)).chain(live.iter().cloned()).collect()
     }
 
     /// Advances the repository scan that `owner` is responsible for. The caller need not set `input.pod`, because this

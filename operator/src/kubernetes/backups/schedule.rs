@@ -23,7 +23,6 @@ pub(super) async fn reconcile(
 ) -> kube::Result<Action> {
     let scope = BackupScope { context: &context, namespace: cached.namespace().unwrap_or_default() };
     let live = scope.get::<ConsistentScheduledBackup>(&cached.name_any()).await?;
-    let live = live.map(|live| context.undeclared.restore(live));
     let Some(mut schedule) = live.filter(|live| live.metadata.deletion_timestamp.is_none()) else {
         return Ok(Action::await_change());
     };
@@ -35,8 +34,7 @@ pub(super) async fn reconcile(
         Ok(()) => scope.inputs(&schedule.spec.settings).await,
         Err(problem) => Err(problem),
     };
-    let backups: Vec<ConsistentBackup> = scope.children(LABEL_SCHEDULE_UID, &schedule).await?;
-    let mut backups: Vec<_> = backups.into_iter().map(|backup| context.undeclared.restore(backup)).collect();
+    let mut backups: Vec<ConsistentBackup> = scope.children(LABEL_SCHEDULE_UID, &schedule).await?;
     let (before, now_ms) = (schedule.status.clone().unwrap_or_default(), now_ms());
     let archivers = scope.observe_archivers(&schedule, inputs.as_ref().ok(), now_ms).await?;
 

@@ -61,7 +61,7 @@ impl Context {
         }
         let intent = intent.judged(&seen.observation);
         let (plan, acted) = self.plan_without_step(&intent, &mut seen, is_recheck).await?;
-        let pass = reconcile::with_status(&intent, (seen, plan, acted), self.previous_status(cluster).as_ref());
+        let pass = reconcile::with_status(&intent, (seen, plan, acted), cluster.status.as_ref());
         (!pace.should_publish(is_published(&platform.cache, &intent, &pass), now)).then_some(pass)
     }
 

@@ -17,7 +17,7 @@ use futures::channel::mpsc;
 use kube::runtime::controller::{Action, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
-use quorate_api::{AwaitedVoterStatus, ConsistentCluster, ConsistentClusterStatus, EventReason, names};
+use quorate_api::{ConsistentCluster, EventReason, names};
 use quorate_plan::{Blocked, ClusterIdentity, Decision, Intent, ObjectStep, Step, Waiting};
 use tokio::task::JoinSet;
 
@@ -78,8 +78,6 @@ struct ClusterMemory {
     retried_pods: BTreeMap<String, String>,
     /// Another operator that claims this cluster.
     other: Option<ownership::Other>,
-    /// An in-memory copy of `status.awaitedVoter`. It is needed because the CRD of release 0.3 cannot store that field.
-    awaited_voter: Option<AwaitedVoterStatus>,
     /// The task that polls a replica for the demotion of its source. Dropping the set stops the task.
     handover_poll: JoinSet<()>,
 }
@@ -179,8 +177,7 @@ async fn live_pass(
         return Ok(Action::requeue(STEPPED_BACK));
     }
     let uid = &intent.identity().uid;
-    let pass =
-        reconcile::pass(&context.platform, &context.members, &intent, context.previous_status(&cluster).as_ref()).await;
+    let pass = reconcile::pass(&context.platform, &context.members, &intent, cluster.status.as_ref()).await;
     context.share(&cluster, &intent, &pass, started);
     let resource_version = match context.publisher.publish_pass(&cluster, &intent, &pass).await {
         Ok(version) => version,
@@ -243,17 +240,9 @@ fn error_policy(cluster: Arc<ConsistentCluster>, error: &kube::Error, context: A
 }
 
 impl Context {
-    fn previous_status(&self, cluster: &ConsistentCluster) -> Option<ConsistentClusterStatus> {
-        let mut previous = cluster.status.clone()?;
-        let remembered = || self.note(cluster.metadata.uid.as_ref()?, |known| known.awaited_voter.clone());
-        previous.awaited_voter = previous.awaited_voter.or_else(remembered);
-        Some(previous)
-    }
-
     /// Passes what a pass has seen on to the other controllers and the metrics.
     fn share(self: &Arc<Self>, cluster: &ConsistentCluster, intent: &Intent, pass: &PassResult, started: Instant) {
         self.note(&intent.identity().uid, |known| {
-            known.awaited_voter.clone_from(&pass.status.awaited_voter);
             let records = &pass.seen.observation.records;
             known.retried_pods.retain(|member, _| records.iter().any(|r| r.name == *member && r.pod.is_none()));
         });
