@@ -154,9 +154,8 @@ groups:
           summary: "The operator fails repeatedly: {{ $labels.reason }}"
           description: "Its log says why: `kubectl logs -n <its namespace> deployment/quorate-operator`."
           runbook_url: docs/alerts.md#quoratereconcileerrors
-  # The members decide what is a fault. A threshold that ends in `unless ... quorate_health` applies only to members
-  # before release 0.6, which export no findings. A metric that states the same fact as a finding takes precedence,
-  # because it has more labels.
+  # The members decide what is a fault. A metric that states the same fact as a finding takes precedence, because it has
+  # more labels.
   - name: quorate-members
     rules:
       - record: cluster:quorate_finding:max
@@ -208,9 +207,7 @@ groups:
           description: "The cluster tolerates fewer failures. Start the member, or check its network."
           runbook_url: docs/alerts.md#quoratememberdown
       - alert: QuorateDiskLow
-        expr: >-
-          cluster:quorate_finding:max{reason="DiskFull", severity="warning"}
-          or (quorate_disk_low == 1 unless on (namespace, job, instance) quorate_health)
+        expr: cluster:quorate_finding:max{reason="DiskFull", severity="warning"}
         for: 5m
         labels:
           severity: warning
@@ -219,9 +216,7 @@ groups:
           description: "Writes that grow the state fail if the leader or too many voters run out of space. Raise spec.storage.size, or compact."
           runbook_url: docs/alerts.md#quoratedisklow
       - alert: QuorateDiskNearlyFull
-        expr: >-
-          max without (severity) (cluster:quorate_finding:max{reason="DiskNearlyFull"})
-          or (quorate_disk_shortfall_bytes > 0 unless on (namespace, job, instance) quorate_health)
+        expr: max without (severity) (cluster:quorate_finding:max{reason="DiskNearlyFull"})
         for: 1m
         labels:
           severity: warning
@@ -272,7 +267,7 @@ groups:
           runbook_url: docs/alerts.md#quoratememberslow
       - alert: QuorateDataDamaged
         expr: >-
-          quorate_rot_open > 0
+          quorate_log_segments_unrepaired > 0
           or on (namespace, job, cluster, quorate_dev_cluster) max without (severity) (cluster:quorate_finding:max{reason="LogDamaged"})
         for: 5m
         labels:
@@ -303,14 +298,12 @@ groups:
           description: "They wait for the failure domains that are missing, or go on without them. The condition ReplicationSatisfied names them."
           runbook_url: docs/alerts.md#quoratereplicationdegraded
       - alert: QuorateReplicationLag
-        expr: >-
-          label_join(max without (severity) (cluster:quorate_finding:max{reason="MemberBehind"}), "member", "", "subject")
-          or (quorate_replication_lag_seconds > 5 unless on (namespace, job, instance) quorate_health)
+        expr: label_join(max without (severity) (cluster:quorate_finding:max{reason="MemberBehind"}), "member", "", "subject")
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.member }} lacks entries that are {{ if $labels.reason }}more than 5s{{ else }}{{ $value | humanizeDuration }}{{ end }} old"
+          summary: "{{ $labels.member }} lacks entries that are more than 5s old"
           description: "If the leader fails now, this replica cannot take over. A new member is behind until it has copied everything."
           runbook_url: docs/alerts.md#quoratereplicationlag
       - alert: QuorateElectionStorm
@@ -322,9 +315,7 @@ groups:
           description: "Members do not hear their leader in time, or do not agree on one. Writes stop with each election."
           runbook_url: docs/alerts.md#quorateelectionstorm
       - alert: QuorateTransactionsInDoubt
-        expr: >-
-          max without (severity) (cluster:quorate_finding:max{reason="TransactionsInDoubt"})
-          or (quorate_transaction_doubt_age_seconds > 60 unless on (namespace, job, instance) quorate_health)
+        expr: max without (severity) (cluster:quorate_finding:max{reason="TransactionsInDoubt"})
         for: 1m
         labels:
           severity: warning
@@ -334,7 +325,7 @@ groups:
           runbook_url: docs/alerts.md#quoratetransactionsindoubt
       - alert: QuorateRegistersLost
         expr: >-
-          quorate_registers_silent > 0
+          quorate_registers_lost > 0
           or on (namespace, job, cluster, quorate_dev_cluster) max without (severity) (cluster:quorate_finding:max{reason="RegistersLost"})
         for: 5m
         labels:
@@ -344,9 +335,7 @@ groups:
           description: "For registers it counts as down, so one more member that fails may leave them without a quorum. `kubectl quorate replace CLUSTER MEMBER -n NAMESPACE` makes a new member from the others."
           runbook_url: docs/alerts.md#quorateregisterslost
       - alert: QuorateQuotaNearlyUsed
-        expr: >-
-          max without (severity) (cluster:quorate_finding:max{reason="StoreNearlyFull"})
-          or (quorate_db_size_bytes > 0.9 * quorate_quota_bytes and quorate_quota_bytes > 0 unless on (namespace, job, instance) quorate_health)
+        expr: max without (severity) (cluster:quorate_finding:max{reason="StoreNearlyFull"})
         for: 10m
         labels:
           severity: warning
@@ -355,9 +344,7 @@ groups:
           description: "At the quota puts are refused with NOSPACE until somebody compacts or deletes, or raises spec.options.quotaBackendBytes; the alarm then goes by itself."
           runbook_url: docs/alerts.md#quoratequotanearlyused
       - alert: QuorateNoSpace
-        expr: >-
-          cluster:quorate_finding:max{reason=~"StoreFull|DiskFull|NoSpaceAlarm", severity="critical"}
-          or (quorate_out_of_space == 1 unless on (namespace, job, instance) quorate_health)
+        expr: cluster:quorate_finding:max{reason=~"StoreFull|DiskFull|NoSpaceAlarm", severity="critical"}
         for: 1m
         labels:
           severity: critical
@@ -367,14 +354,13 @@ groups:
           runbook_url: docs/alerts.md#quoratenospace
       - alert: QuorateCertificateEnds
         expr: >-
-          (cluster:quorate_finding:max{reason="CertificateExpiring", severity="warning"}
-          unless on (namespace, job, cluster, quorate_dev_cluster) quorate_tls_certificate_not_after_seconds - time() < 86400)
-          or (quorate_tls_certificate_not_after_seconds - time() < 7 * 86400 unless on (namespace, job, instance) quorate_health)
+          cluster:quorate_finding:max{reason="CertificateExpiring", severity="warning"}
+          unless on (namespace, job, cluster, quorate_dev_cluster) quorate_tls_certificate_not_after_seconds - time() < 86400
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "{{ if $labels.reason }}A certificate of {{ $labels.instance }} expires soon{{ else }}The {{ $labels.plane }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}{{ end }}"
+          summary: "A certificate of {{ $labels.instance }} expires soon"
           description: "It should have been renewed after two thirds of its life. The condition TLSReady of the cluster says what prevents renewal."
           runbook_url: docs/alerts.md#quoratecertificateends
       - alert: QuorateCertificateEndsToday
@@ -385,7 +371,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ if $labels.reason }}A certificate of {{ $labels.instance }} has expired{{ else }}The {{ $labels.plane }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}{{ end }}"
+          summary: "{{ if $labels.reason }}A certificate of {{ $labels.instance }} has expired{{ else }}The {{ $labels.listener }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}{{ end }}"
           description: "From then on new connections fail, and a member that restarts does not come back."
           runbook_url: docs/alerts.md#quoratecertificateendstoday
       - alert: QuorateOutOfMemory

@@ -135,24 +135,22 @@ tests:
         values: "20000x60"
       - series: 'quorate_operator_member_match_lag{namespace="shop",name="orders",member="orders-c4mzq"}'
         values: "100x60"
-      - series: 'quorate_disk_low{instance="a:2379"}'
+      - series: 'quorate_finding{job="a",severity="warning",reason="DiskFull"}'
         values: "0x10 1x60"
       - series: 'quorate_disk_stalled{instance="a:2379"}'
         values: "1x60"
-      - series: 'quorate_disk_shortfall_bytes{instance="a:2379"}'
-        values: "4096x60"
+      - series: 'quorate_finding{job="a",severity="warning",reason="DiskNearlyFull"}'
+        values: "1x60"
       - series: 'quorate_checkpoint_failures_total{instance="a:2379"}'
         values: "0x20 1x40"
       - series: 'quorate_slow{instance="a:2379",cause="cpu"}'
         values: "1x60"
-      - series: 'quorate_rot_open{instance="a:2379"}'
+      - series: 'quorate_log_segments_unrepaired{instance="a:2379"}'
         values: "2x60"
-      - series: 'quorate_registers_silent{instance="a:2379"}'
+      - series: 'quorate_registers_lost{instance="a:2379"}'
         values: "1x60"
-      - series: 'quorate_db_size_bytes{instance="a:2379"}'
-        values: "95x60"
-      - series: 'quorate_quota_bytes{instance="a:2379"}'
-        values: "100x60"
+      - series: 'quorate_finding{job="a",severity="warning",reason="StoreNearlyFull"}'
+        values: "1x60"
       - series: 'quorate_log_flush_seconds_bucket{instance="a:2379",le="0.1"}'
         values: "0x60"
       - series: 'quorate_log_flush_seconds_bucket{instance="a:2379",le="1"}'
@@ -161,10 +159,8 @@ tests:
         values: "0+100x60"
       - series: 'quorate_replication_degraded{instance="a:2379"}'
         values: "1x60"
-      - series: 'quorate_transaction_doubt_age_seconds{instance="a:2379"}'
-        values: "0x10 60+60x50"
-      - series: 'quorate_transaction_doubt_age_seconds{instance="b:2379"}'
-        values: "0 3 0 5 0 8 0x60"
+      - series: 'quorate_finding{job="a",severity="warning",reason="TransactionsInDoubt"}'
+        values: "_x10 1x50"
       - series: 'quorate_consistency_violations_total{instance="a:2379",type="divergence"}'
         values: "0x20 1x40"
       - series: 'quorate_consistency_violations_total{instance="a:2379",type="linearizability"}'
@@ -304,26 +300,38 @@ tests:
   - name: certificates that end in eight days, in six and in half a day
     interval: 1m
     input_series:
-      - series: 'quorate_tls_certificate_not_after_seconds{instance="a",plane="peer"}'
+      - series: 'quorate_tls_certificate_not_after_seconds{job="a",instance="a",listener="peer"}'
         values: "691200x130"
-      - series: 'quorate_tls_certificate_not_after_seconds{instance="b",plane="peer"}'
+      - series: 'quorate_tls_certificate_not_after_seconds{job="b",instance="b",listener="peer"}'
         values: "518400x130"
-      - series: 'quorate_tls_certificate_not_after_seconds{instance="c",plane="peer"}'
+      - series: 'quorate_finding{job="b",severity="warning",reason="CertificateExpiring",subject="b"}'
+        values: "1x130"
+      - series: 'quorate_tls_certificate_not_after_seconds{job="c",instance="c",listener="peer"}'
         values: "43200x130"
+      - series: 'quorate_finding{job="c",severity="warning",reason="CertificateExpiring",subject="c"}'
+        values: "1x130"
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing", alertname=~"QuorateCert.*"}) by (alertname, instance)
         eval_time: 2h
         exp_samples:
           - { labels: '{alertname="QuorateCertificateEnds", instance="b"}', value: 1 }
-          - { labels: '{alertname="QuorateCertificateEnds", instance="c"}', value: 1 }
           - { labels: '{alertname="QuorateCertificateEndsToday", instance="c"}', value: 1 }
+    alert_rule_test:
+      - alertname: QuorateCertificateEndsToday
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, instance: c, listener: peer }
+            exp_annotations:
+              summary: "The peer certificate of c expires in 10h 0m 0s"
+              description: "From then on new connections fail, and a member that restarts does not come back."
+              runbook_url: docs/alerts.md#quoratecertificateendstoday
   - name: a member that refuses puts, and one that did for a moment
     interval: 15s
     input_series:
-      - series: 'quorate_out_of_space{instance="a"}'
-        values: "0x4 1x40"
-      - series: 'quorate_out_of_space{instance="b"}'
-        values: "0x4 1x2 0x40"
+      - series: 'quorate_finding{job="a",severity="critical",reason="StoreFull",subject="a"}'
+        values: "_x5 1x40"
+      - series: 'quorate_finding{job="b",severity="critical",reason="StoreFull",subject="b"}'
+        values: "_x5 1x2 stale"
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing", alertname="QuorateNoSpace"}) by (instance)
         eval_time: 3m
@@ -362,18 +370,19 @@ tests:
   - name: a replica that is late for a minute, and one that was for a moment
     interval: 15s
     input_series:
-      - series: 'quorate_replication_lag_seconds{instance="a",member="orders-b7xk2"}'
-        values: "0 6+15x20"
-      - series: 'quorate_replication_lag_seconds{instance="a",member="orders-c4mzq"}'
-        values: "0 6x2 0x20"
+      - series: 'quorate_finding{job="orders",severity="warning",reason="MemberBehind",subject="orders-b7xk2"}'
+        values: "_ 1x20"
+      - series: 'quorate_finding{job="orders",severity="warning",reason="MemberBehind",subject="orders-c4mzq"}'
+        values: "_ 1x2 stale"
     alert_rule_test:
       - { alertname: QuorateReplicationLag, eval_time: 1m, exp_alerts: [] }
       - alertname: QuorateReplicationLag
         eval_time: 2m
         exp_alerts:
-          - exp_labels: { severity: warning, instance: a, member: orders-b7xk2 }
+          - exp_labels:
+              { severity: warning, job: orders, name: orders, reason: MemberBehind, subject: orders-b7xk2, instance: orders-b7xk2, member: orders-b7xk2 }
             exp_annotations:
-              summary: "orders-b7xk2 lacks entries that are 1m 51s old"
+              summary: "orders-b7xk2 lacks entries that are more than 5s old"
               description: "If the leader fails now, this replica cannot take over. A new member is behind until it has copied everything."
               runbook_url: docs/alerts.md#quoratereplicationlag
   - name: a storm of elections is told of, and single ones are not
@@ -508,7 +517,6 @@ tests:
       - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="b",severity="warning",reason="MemberDown",subject="c"}', values: 1x20 }
       - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="c",severity="warning",reason="MemberDown",subject="a"}', values: 1x20 }
       - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="c",severity="critical",reason="NoQuorum"}', values: 1x20 }
-      - { series: 'quorate_health{quorate_dev_cluster="orders",instance="a"}', values: 1x20 }
       - { series: 'quorate_replication_lag_seconds{quorate_dev_cluster="orders",instance="a",member="c"}', values: 60x20 }
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing", alertname!="QuorateOperatorAbsent"}) by (alertname, name, instance)
@@ -538,20 +546,17 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="QuorateNoMargin"}', value: 1 }
-  - name: the metrics behind a finding raise no second alert, but those of an older member do
+  - name: the metrics behind a finding raise no second alert
     interval: 1m
     input_series:
-      - { series: 'quorate_health{quorate_dev_cluster="orders",instance="a"}', values: 1x20 }
       - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="a",severity="warning",reason="DiskFull",subject="a"}', values: 1x20 }
       - { series: 'quorate_disk_low{quorate_dev_cluster="orders",instance="a"}', values: 1x20 }
       - { series: 'quorate_disk_shortfall_bytes{quorate_dev_cluster="orders",instance="a"}', values: 4096x20 }
       - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="a",severity="warning",reason="MemberSlow",subject="a"}', values: 1x20 }
       - { series: 'quorate_slow{quorate_dev_cluster="orders",instance="a",cause="disk"}', values: 1x20 }
-      - { series: 'quorate_disk_shortfall_bytes{quorate_dev_cluster="orders",instance="old"}', values: 4096x20 }
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing", alertname!="QuorateOperatorAbsent"}) by (alertname, instance, cause)
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="QuorateDiskLow", instance="a"}', value: 1 }
           - { labels: '{alertname="QuorateMemberSlow", instance="a", cause="disk"}', value: 1 }
-          - { labels: '{alertname="QuorateDiskNearlyFull", instance="old"}', value: 1 }
