@@ -1,3 +1,16 @@
+{{- /*
+Fails if values are missing that every supported chart has. `helm upgrade --reuse-values` carries the values of the first
+installed chart through all upgrades, and rendering those could drop the security contexts or the protection of the CRDs.
+Each template that reads such a value includes this first.
+*/ -}}
+{{- define "quorate.checkValues" -}}
+{{- range list "logFormat" "preventCRDDowngrade" "rbac" "serviceAccount" -}}
+{{- if not (hasKey $.Values .) -}}
+{{- fail (printf "the value %s is missing: use --reset-then-reuse-values instead of --reuse-values, and do not set it to null" .) -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
 {{- /* The name of the chart's objects. The label app.kubernetes.io/name never changes, because NetworkPolicies admit the operator by it. */ -}}
 {{- define "quorate.name" -}}
 {{- .Values.nameOverride | default "quorate-operator" }}

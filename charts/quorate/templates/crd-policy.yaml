@@ -1,4 +1,4 @@
-{{- include "quorate.fillDefaults" . -}}
+{{- include "quorate.checkValues" . -}}
 {{- /*
 The API server erases fields that a CRD no longer declares. `helm rollback` applies the CRDs of the older chart and runs only
 that chart's hooks, so the protection has to be an object that outlives this revision.

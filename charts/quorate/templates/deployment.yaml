@@ -1,4 +1,4 @@
-{{- include "quorate.fillDefaults" . -}}
+{{- include "quorate.checkValues" . -}}
 {{- if lt (int64 .Values.authorityLifetime) (int64 .Values.certificateLifetime) }}
 {{- fail (printf "authorityLifetime is %d, shorter than the certificateLifetime of %d: a CA must last at least as long as the certificates that it signs" (int64 .Values.authorityLifetime) (int64 .Values.certificateLifetime)) }}
 {{- end }}

@@ -1,4 +1,4 @@
-{{- include "quorate.fillDefaults" . -}}
+{{- include "quorate.checkValues" . -}}
 {{- /* These objects are off by default, because they need the CRDs of the Prometheus operator or a Grafana that watches ConfigMaps. */ -}}
 {{- $monitoring := .Values.monitoring }}
 {{- if $monitoring.operator.enabled }}

@@ -1,4 +1,4 @@
-{{- include "quorate.fillDefaults" . -}}
+{{- include "quorate.checkValues" . -}}
 {{- $subject := list (dict "kind" "ServiceAccount" "name" (include "quorate.serviceAccountName" .) "namespace" .Release.Namespace) }}
 {{- if .Values.watchNamespace }}
 apiVersion: rbac.authorization.k8s.io/v1

@@ -1,4 +1,4 @@
-{{- include "quorate.fillDefaults" . -}}
+{{- include "quorate.checkValues" . -}}
 {{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount
