@@ -99,7 +99,7 @@ spec:
               quota:
                 description: |-
                   Limits on the cluster resources that the user may consume. An empty quota sets no limits and only reports the
-                  usage. Requires cluster version 0.4.
+                  usage.
                 nullable: true
                 properties:
                   bytes:

@@ -36,7 +36,7 @@ data:
       Paused = "Suspended", MemberFenced = "Suspended", WaitingForApproval = "Suspended",
       Unavailable = "Degraded", WritesRefused = "Degraded", ReconcileFailed = "Degraded", NotFollowing = "Degraded",
       AwaitingApproval = "Suspended", NodeNotReady = "Degraded", DNSFailure = "Degraded",
-      InvalidSpec = "Degraded", SecretConflict = "Degraded", ClusterTooOld = "Degraded", RevocationPending = "Degraded",
+      InvalidSpec = "Degraded", SecretConflict = "Degraded", RevocationPending = "Degraded",
       ClusterStopped = "Suspended", Expired = "Healthy", InProgress = "Progressing",
       -- A backup that is created together with its cluster must not fail the sync.
       ClusterNotFound = "Progressing", ClusterUnavailable = "Progressing",

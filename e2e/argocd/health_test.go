@@ -32,7 +32,7 @@ var states = map[string][]struct{ phase, ready, reasons, health string }{
 	"ConsistentUser": {
 		{"", "True", "Reconciled AuthenticationDisabled", "Healthy"},
 		{"", "False", "ClusterNotFound ClusterUnavailable NotGranted", "Progressing"},
-		{"", "False", "SecretConflict ClusterTooOld ReconcileFailed RevocationPending", "Degraded"},
+		{"", "False", "SecretConflict ReconcileFailed RevocationPending", "Degraded"},
 		{"", stalled, "InvalidSpec GrantExceeded", "Degraded"},
 	},
 	"ConsistentRecovery": {

@@ -3,8 +3,8 @@
 use quorate_api::{AuditLogScope, AutoCompactionMode, LogFormat, LogLevel, Options, units};
 use quorate_plan::ValidatedCluster;
 
-/// The environment variable that sets `--max-cluster-version`. A variable is used because members of release 0.1 ignore
-/// it, whereas they would reject the flag.
+/// The environment variable that sets `--max-cluster-version`. Using the flag instead would change the pod templates of
+/// existing clusters.
 pub const MAX_CLUSTER_VERSION: &str = "QUORATE_MAX_CLUSTER_VERSION";
 
 /// Returns the member flags for `spec.options`. An unset option produces no flag, so that the member's default applies.

@@ -185,9 +185,7 @@ spec:
                       rule: self.all(key, self[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$'))
                 type: object
               pointInTime:
-                description: |-
-                  Archives the log for point-in-time restore. Defaults to true, unless togetherWith is set or the cluster version
-                  is below 0.3.
+                description: Archives the log for point-in-time restore. Defaults to true, unless togetherWith is set.
                 nullable: true
                 type: boolean
               repository:

@@ -88,9 +88,7 @@ spec:
                 nullable: true
                 properties:
                   enabled:
-                    description: |-
-                      Whether clients must authenticate, for example as a ConsistentUser. A change restarts no member. Requires
-                      cluster version 0.3.
+                    description: Whether clients must authenticate, for example as a ConsistentUser. A change restarts no member.
                     type: boolean
                   grants:
                     description: |-
@@ -2558,7 +2556,7 @@ spec:
                   clientOverrides:
                     description: |-
                       Which replication policies a client may choose for a request. Any: the client may choose any policy. Stricter: a
-                      request with a weaker policy than this one is denied. Stricter requires cluster version 0.3. Defaults to Any.
+                      request with a weaker policy than this one is denied. Defaults to Any.
                     enum:
                     - Any
                     - Stricter
@@ -2844,8 +2842,7 @@ spec:
                         description: |-
                           Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients.
                           Their certificates need no role, and their common name is the user. The holder of such an authority's key can
-                          act as any user. Requires members of release 0.5. Members are not restarted when the content of the Secret
-                          changes.
+                          act as any user. Members are not restarted when the content of the Secret changes.
                         nullable: true
                         properties:
                           name:
@@ -2970,8 +2967,7 @@ spec:
                         description: |-
                           Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients.
                           Their certificates need no role, and their common name is the user. The holder of such an authority's key can
-                          act as any user. Requires members of release 0.5. Members are not restarted when the content of the Secret
-                          changes.
+                          act as any user. Members are not restarted when the content of the Secret changes.
                         nullable: true
                         properties:
                           name:
@@ -3232,7 +3228,7 @@ spec:
                 type: string
               clusterVersion:
                 description: |-
-                  The version whose features all members have enabled, such as 0.2. Members cannot be rolled back to an earlier
+                  The version whose features all members have enabled, such as 0.8. Members cannot be rolled back to an earlier
                   version.
                 nullable: true
                 type: string

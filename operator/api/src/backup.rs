@@ -221,8 +221,7 @@ pub struct ConsistentScheduledBackupSpec {
     /// If true, no further backups are started. A running backup finishes, and log archiving continues.
     #[serde(default)]
     pub suspend: bool,
-    /// Archives the log for point-in-time restore. Defaults to true, unless togetherWith is set or the cluster version
-    /// is below 0.3.
+    /// Archives the log for point-in-time restore. Defaults to true, unless togetherWith is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub point_in_time: Option<bool>,
     /// Settings of the log archive.

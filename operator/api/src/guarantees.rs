@@ -34,7 +34,7 @@ pub struct Replication {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_unavailable: Option<OnUnavailable>,
     /// Which replication policies a client may choose for a request. Any: the client may choose any policy. Stricter: a
-    /// request with a weaker policy than this one is denied. Stricter requires cluster version 0.3. Defaults to Any.
+    /// request with a weaker policy than this one is denied. Defaults to Any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_overrides: Option<ClientOverrides>,
 }

@@ -100,8 +100,7 @@ pub const ANNOTATION_FAILOVER: &str = "quorate.dev/failover";
 /// To discard a replica cluster's data and copy its source again, set this annotation on the ConsistentCluster to the
 /// value of `status.replica.reseedToken`.
 pub const ANNOTATION_RESEED: &str = "quorate.dev/reseed";
-/// An alternative to `spec.maxClusterVersion` on a ConsistentCluster, because the CRD of release 0.1 does not have that
-/// field.
+/// On a ConsistentCluster: an alternative to `spec.maxClusterVersion`.
 pub const ANNOTATION_MAX_CLUSTER_VERSION: &str = "quorate.dev/max-cluster-version";
 
 /// On StatefulSets: holds the deletion until the member has left the cluster.

@@ -644,8 +644,7 @@ pub struct TlsListener {
     pub revocation_list_secret_ref: Option<SecretRef>,
     /// Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients.
     /// Their certificates need no role, and their common name is the user. The holder of such an authority's key can
-    /// act as any user. Requires members of release 0.5. Members are not restarted when the content of the Secret
-    /// changes.
+    /// act as any user. Members are not restarted when the content of the Secret changes.
     #[serde(default, rename = "additionalCASecretRef", skip_serializing_if = "Option::is_none")]
     pub additional_ca_secret_ref: Option<SecretRef>,
 }

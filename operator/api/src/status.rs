@@ -57,7 +57,7 @@ pub struct ConsistentClusterStatus {
     /// Starts at 1 and rises when the cluster is recovered or restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<i64>,
-    /// The version whose features all members have enabled, such as 0.2. Members cannot be rolled back to an earlier
+    /// The version whose features all members have enabled, such as 0.8. Members cannot be rolled back to an earlier
     /// version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_version: Option<String>,

@@ -62,8 +62,8 @@ pub fn duration_ms(text: &str) -> Option<u64> {
     u64::try_from(quorate_units::duration::parse(text).ok()?.as_nanos().div_ceil(1_000_000)).ok()
 }
 
-/// Rewrites a duration so that members of release 0.1 can parse it. That release accepts only whole numbers of hours,
-/// minutes, seconds and milliseconds.
+/// Rewrites a duration in whole numbers of hours, minutes, seconds and milliseconds. The pod templates of existing
+/// clusters have this form, so it must not change.
 pub fn portable_duration(text: &str) -> String {
     let is_portable = text != "0" && text.chars().all(|c| c.is_ascii_digit() || "hms".contains(c));
     duration_ms(text).filter(|_| !is_portable).map_or_else(|| text.to_owned(), |ms| format!("{ms}ms"))

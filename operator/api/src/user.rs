@@ -26,8 +26,7 @@ pub const LABEL_USER: &str = "quorate.dev/user";
         .message("spec.authentication.grants cannot limit users while authentication is disabled; set enabled to true, or remove the grants")
 )]
 pub struct ClusterAuthentication {
-    /// Whether clients must authenticate, for example as a ConsistentUser. A change restarts no member. Requires
-    /// cluster version 0.3.
+    /// Whether clients must authenticate, for example as a ConsistentUser. A change restarts no member.
     pub enabled: bool,
     /// The keys that transactions coordinated by other clusters may access while authentication is enabled. By default,
     /// none.
@@ -160,7 +159,7 @@ pub struct ConsistentUserSpec {
     #[serde(default)]
     pub rotation: CredentialRotation,
     /// Limits on the cluster resources that the user may consume. An empty quota sets no limits and only reports the
-    /// usage. Requires cluster version 0.4.
+    /// usage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<UserQuota>,
 }

@@ -105,7 +105,7 @@ vocabulary! {
         ReconcileFailed [Ready, Degraded],
         /// No member's pod is ready, so the Services have no endpoints.
         NoEndpoints [Ready, Writable],
-        /// No voter reported its alarms. Members of release 0.1 cannot report them.
+        /// No voter reported its alarms.
         AlarmsUnknown [Ready, Writable],
         /// A linearizable read succeeded.
         QuorumHealthy [Available],
@@ -278,8 +278,6 @@ vocabulary! {
         NoneInDoubt [TransactionsInDoubt],
         /// A prepared transaction is waiting for its outcome from another cluster.
         OutcomeUnknown [TransactionsInDoubt],
-        /// The leader runs an older release that does not report this information.
-        NotTold [ReplicationSatisfied, TransactionsInDoubt],
         /// All participants are configured.
         Known [ParticipantsReady],
         /// The operator has not yet reconciled one of the participant clusters since the operator started.

@@ -100,7 +100,6 @@ pub mod users;
 pub mod view;
 
 pub use concerns::admission::admission_objection;
-pub use concerns::authentication::supports_authentication;
 pub use concerns::delete::STOP_WAIT_MS;
 pub use concerns::health::LEARNER_DEADLINE_MS;
 pub use concerns::replica::takes_users_from_source;

@@ -218,10 +218,6 @@ fn state(status: &ConsistentClusterStatus, colors: Colors) -> String {
         (_, _, Some(degraded)) if degraded.reason != "ReconcileFailed" => {
             format!("{}, and serving: {}", colors.tone(Tone::Warning, "Degraded"), degraded.message)
         }
-        // An operator before release 0.6 reports findings without setting Degraded.
-        (_, _, None) if let Some(found) = status.findings.first() => {
-            format!("{}, and serving: {}", colors.tone(Tone::Warning, "Degraded"), found.message)
-        }
         _ if is(status, "Ready") == ConditionStatus::True => labelled(Tone::Good, "Ready", message(ready)),
         _ => format!("{}, and serving", colors.tone(Tone::Warning, reason)),
     }

@@ -167,8 +167,7 @@ impl KubernetesPlatform {
             return;
         }
         for identity in std::iter::once(&cluster.identity).chain(&source) {
-            let admitted =
-                backups::policy::admit_labeled_pods(&self.client, identity, objects::ADMIN_PORT, &self.home).await;
+            let admitted = backups::policy::admit_labeled_pods(&self.client, identity, &self.home).await;
             if let Err(problem) = admitted {
                 tracing::warn!(
                     "the replica's follower pod may be unable to reach cluster {}: {problem}",

@@ -1,4 +1,4 @@
-//! Reads a member's alarms through the etcd API on its admin port, which members serve since release 0.3.
+//! Reads a member's alarms through the etcd API on its admin port.
 
 use quorate_plan::{AlarmReport, MemberId};
 use quorate_proto::etcdserverpb as pb;

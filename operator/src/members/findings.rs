@@ -13,7 +13,7 @@ use quorate_proto::quorate::v1::cluster_finding::Severity;
 pub(super) struct ReportedFindings {
     /// An isolated member believes that there is no quorum, so the newest leader ranks highest, and then its followers.
     rank: (u64, bool, bool, String),
-    /// `None` before release 0.6.
+    /// The member's diagnosis of the whole cluster, if it has a recent one.
     of_cluster: Option<Vec<ClusterFinding>>,
     own: Vec<ClusterFinding>,
 }
@@ -36,10 +36,10 @@ impl ReportedFindings {
 /// Leaves out notices, which come and go with the load, and would cause a status write each time. Also returns the
 /// links that these findings list.
 pub(super) fn merged(reported: Vec<ReportedFindings>) -> (Vec<FindingStatus>, Vec<DiagnosedLink>) {
-    let (current, older): (Vec<_>, Vec<_>) = reported.into_iter().partition(|member| member.of_cluster.is_some());
-    let best = current.into_iter().max_by(|one, other| one.rank.cmp(&other.rank));
+    let (diagnosing, others): (Vec<_>, Vec<_>) = reported.into_iter().partition(|member| member.of_cluster.is_some());
+    let best = diagnosing.into_iter().max_by(|one, other| one.rank.cmp(&other.rank));
     let mut all = best.and_then(|member| member.of_cluster).unwrap_or_default();
-    let mut own: Vec<_> = older.into_iter().flat_map(|member| member.own).collect();
+    let mut own: Vec<_> = others.into_iter().flat_map(|member| member.own).collect();
     own.sort_by_key(|found| (Reverse(found.severity), found.reason.clone(), found.member.clone()));
     for found in own {
         if !all.iter().any(|known| known.reason == found.reason && known.member == found.member) {
@@ -93,13 +93,13 @@ mod tests {
     }
 
     #[test]
-    fn each_problem_of_older_members_appears_once_and_the_most_severe_comes_first() {
+    fn each_problem_of_members_without_a_diagnosis_appears_once_and_the_most_severe_comes_first() {
         let findings = vec![
             finding(Severity::Warning, "MemberSlow"),
             finding(Severity::Critical, "StoreFull"),
             finding(Severity::Notice, "DiskSlow"),
         ];
-        let older = StatusResponse { findings, ..StatusResponse::default() };
-        assert_eq!(reasons(&[older.clone(), older]), ["StoreFull", "MemberSlow"]);
+        let status = StatusResponse { findings, ..StatusResponse::default() };
+        assert_eq!(reasons(&[status.clone(), status]), ["StoreFull", "MemberSlow"]);
     }
 }

@@ -14,8 +14,7 @@ const NAMED_MAX: usize = 3;
 /// Maximum length of a displayed prefix, which keeps the message within the 1 KiB that Kubernetes allows for an Event.
 const NAME_CHARS_MAX: usize = 100;
 
-/// Reads the largest key prefixes from a member. Returns an empty list if the member does not respond, or runs a
-/// release before 0.4.
+/// Reads the largest key prefixes from a member. Returns an empty list if the member does not respond.
 pub(super) async fn read(channel: Channel) -> Vec<PrefixSize> {
     let (mut client, request) =
         (UsageClient::new(channel), SizesRequest { limit: 5, depth: 3, ..SizesRequest::default() });

@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use quorate_plan::replica::RoleChange;
 use quorate_plan::{
-    AlarmReport, AuthenticationReport, ClusterId, ConfigId, ConfigMember, MemberId, MemberProgress, MemberRecord,
-    MemberReport, MemberStep, Probe, ReplicationHealth, RestoreReport, Role, SlowReport, TransactionsReport,
-    supports_authentication,
+    AlarmReport, AuthenticationReport, ClusterId, ClusterVersion, ConfigId, ConfigMember, MemberId, MemberProgress,
+    MemberRecord, MemberReport, MemberStep, Probe, ReplicationHealth, RestoreReport, Role, SlowReport,
+    TransactionsReport,
 };
 use quorate_proto::admin::v1 as wire;
 use quorate_proto::admin::v1::admin_client::AdminClient;
@@ -217,9 +217,7 @@ async fn probe(answers: &[MemberAnswer]) -> Option<Probe> {
 
 async fn authentication(answers: &[MemberAnswer]) -> Option<AuthenticationReport> {
     let leaders = answers.iter().filter(|answer| answer.report.role == Role::Leader);
-    let leader = leaders
-        .max_by_key(|answer| answer.report.term)
-        .filter(|answer| supports_authentication(&answer.report.cluster_version))?;
+    let leader = leaders.max_by_key(|answer| answer.report.term)?;
     tokio::time::timeout(PROBE_LIMIT, AuthAdministrator::new(leader.channel.clone()).status()).await.ok()?.ok()
 }
 
@@ -395,6 +393,7 @@ fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: S
         return None;
     }
     let at = answer.committed_config_at.unwrap_or_default();
+    let has_cluster_version = answer.cluster_version != ClusterVersion::default().to_string();
     Some(MemberReport {
         record: record.name.clone(),
         pod_uid,
@@ -406,7 +405,7 @@ fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: S
         last_restore: answer.last_restore.map(last_restore),
         replica: answer.replica.map(replica::report),
         version: answer.version,
-        cluster_version: answer.cluster_version.clone(),
+        cluster_version: answer.cluster_version,
         role: Role::parse(&answer.role)?,
         term: answer.term,
         leader_id: (answer.leader_id != 0).then_some(MemberId(answer.leader_id)),
@@ -440,8 +439,8 @@ fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: S
         slow: answer.slow.map(|slow| SlowReport { description: slow.description, for_ms: slow.for_ms }),
         replication: answer.replication.map(replication_health),
         consistency_violation: answer.consistency_violation,
-        audit_age_ms: answer.audit_age_ms,
-        settings: knows_settings(&answer.cluster_version).then(|| answer.settings.into_iter().collect()),
+        audit_age_ms: answer.audit_age_ms.unwrap_or(u64::MAX),
+        settings: has_cluster_version.then(|| answer.settings.into_iter().collect()),
         transactions: answer.transactions.map(transactions),
         alarms: None,
     })
@@ -456,14 +455,6 @@ fn last_restore(restore: wire::LastRestore) -> RestoreReport {
         source_ms: (restore.source_time_us != 0).then_some(restore.source_time_us / 1_000),
         restored_ms: restore.time_us / 1_000,
     }
-}
-
-/// Returns whether the cluster version supports cluster settings, which require version 0.1. Members that report an
-/// earlier version, or no version, would reject settings.
-fn knows_settings(cluster_version: &str) -> bool {
-    let parts =
-        cluster_version.split_once('.').and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
-    parts.is_some_and(|version: (u32, u32)| version >= (0, 1))
 }
 
 fn replication_health(reported: wire::Replication) -> ReplicationHealth {

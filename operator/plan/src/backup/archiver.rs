@@ -70,10 +70,6 @@ pub fn plan_archiver(input: &ScheduleInput<'_>, pods: &[ArchiverPod]) -> Archive
             let report = pods.first().map_or_else(|| Err(problem.clone()), |pod| pod.report.clone());
             ArchiverPlan { report: Some(report), ..ArchiverPlan::default() }
         }
-        Ok(sources) if sources.iter().any(|source| !source.has_backup_api()) => {
-            let message = "archiving needs cluster version 0.3; upgrade spec.image of the cluster";
-            stop(spec.point_in_time.map(|_| Err(BackupProblem::new("Unsupported", message))))
-        }
         Ok(_) => replace_outdated(pods, lag_seconds_max(input)),
     }
 }

@@ -53,21 +53,11 @@ impl BackupSource {
         Ok(BackupSource { cluster: with_defaults(cluster, defaults), status })
     }
 
-    /// Whether the members stream their log and serve backups on the admin port, which requires no login. This is true
-    /// for cluster version 0.3 and later.
-    pub fn has_backup_api(&self) -> bool {
-        !matches!(self.status.cluster_version.as_deref(), None | Some("0.1" | "0.2"))
-    }
-
     /// Returns the name of the Secret with the client certificate for backup pods, or `None` if they connect without
     /// TLS.
     pub fn tls_secret(&self) -> Option<String> {
         let (tls, name) = (&self.cluster.tls, &self.cluster.identity.name);
-        if self.has_backup_api() {
-            (tls.admin() != TlsMode::Disabled).then(|| names::admin_secret(name))
-        } else {
-            (tls.client.mode != TlsMode::Disabled).then(|| names::client_secret(name))
-        }
+        (tls.admin() != TlsMode::Disabled).then(|| names::admin_secret(name))
     }
 }
 

@@ -6,12 +6,6 @@ use crate::model::step::MemberStep;
 use crate::pass::{Next, Pass};
 use crate::view::ConfirmedLeader;
 
-/// Whether this cluster version has users and the setting `replication-overrides`.
-pub fn supports_authentication(cluster_version: &str) -> bool {
-    let parts = cluster_version.split_once('.').and_then(|(major, minor)| major.parse().ok().zip(minor.parse().ok()));
-    parts.is_some_and(|version: (u32, u32)| version >= (0, 3))
-}
-
 pub(crate) fn set_authentication(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let enabled = pass.cluster.authentication.as_ref()?.enabled;
     if !super::replica::is_primary(leader.report) {
@@ -21,7 +15,6 @@ pub(crate) fn set_authentication(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_
         }
         return None;
     }
-    let version = &leader.report.cluster_version;
     let why = match pass.view.observed.authentication {
         Some(report) if report.enabled == enabled => {
             if enabled {
@@ -36,11 +29,7 @@ pub(crate) fn set_authentication(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_
             }
             "the members refused the change".to_owned()
         }
-        None if supports_authentication(version) => "the members did not report their authentication status".to_owned(),
-        None if !enabled => return None,
-        None => format!(
-            "authentication needs cluster version 0.3, but the cluster is at {version:?}; upgrade spec.image, and raise or remove spec.maxClusterVersion"
-        ),
+        None => "the members did not report their authentication status".to_owned(),
     };
     let waiting = Waiting::AuthenticationPending { why };
     if enabled && leader.voters().count() == 1 && !leader.report.activated {
@@ -48,7 +37,7 @@ pub(crate) fn set_authentication(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_
         let corrected = pass.record_of(leader.id()).and_then(|seed| fix_template(pass, seed));
         return corrected.or(Some(Decision::Wait(waiting)));
     }
-    // Report the wait without blocking the other planner rules, because another rule may have to upgrade the members
+    // Report the wait without blocking the other planner rules, because another rule may have to repair the members
     // before authentication can be changed.
     pass.aside.push(waiting);
     None

@@ -10,7 +10,7 @@ use super::replica::role::awaits_transactions;
 use crate::model::member_report::{ConfigMember, MemberReport};
 use crate::model::report::Decision;
 use crate::model::step::{MemberStep, Step};
-use crate::parse::settings::{OF_SPEC, OVERRIDES};
+use crate::parse::settings::OF_SPEC;
 use crate::participants;
 use crate::participants::{PARTICIPANT, UNCONFIRMED, participant_of};
 use crate::pass::{Next, Pass};
@@ -55,10 +55,7 @@ pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Nex
     let changed = changed.map(|(name, value)| (name.clone(), value.clone())).chain(to_default);
     let mut steps = BTreeMap::<Option<String>, BTreeMap<String, String>>::new();
     for (name, value) in changed {
-        // Apply `replication-overrides` in a separate step, because older members reject that setting and the rejection
-        // must not block the other settings.
-        let group = participant_of(&name).or((name == OVERRIDES).then_some(OVERRIDES));
-        steps.entry(group.map(str::to_owned)).or_default().insert(name, value);
+        steps.entry(participant_of(&name).map(str::to_owned)).or_default().insert(name, value);
     }
     let step = |settings| MemberStep::Configure { member_id: leader.id(), settings }.into();
     let next = steps.into_values().map(step).find(|step| !pass.is_put_off(step));

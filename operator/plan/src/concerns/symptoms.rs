@@ -34,7 +34,7 @@ fn symptom(pass: &Pass<'_>, record: &MemberRecord, outdated: &[&MemberRecord]) -
     let is_new = |has: &dyn Fn(&MemberRecord) -> bool| has(record) && !outdated.iter().any(|old| has(old));
     let full = |record: &MemberRecord| {
         let report = pass.view.report(record)?;
-        // From release 0.7, a member raises no alarm while a majority has space, which the next update could end.
+        // A member raises no alarm while a majority has space, which the next update could end.
         let mut findings = pass.view.observed.findings.iter();
         let is_low = findings.any(|found| found.reason == FindingReason::MemoryLow && found.member == record.name);
         report.alarms.as_ref().filter(|alarms| {

@@ -144,7 +144,7 @@ pub struct CopyContents {
     /// For a backup, the time at which the source cluster had this data.
     pub time: Option<String>,
     pub keys: u64,
-    /// For a backup, the size of its current keys and values. Zero if the program that read it is older than 0.6.
+    /// For a backup, the size of its current keys and values.
     pub data_bytes: u64,
     pub registers: u64,
     pub voters: Vec<String>,
@@ -210,7 +210,7 @@ impl CopyContents {
 
 /// Extracts the dataset ID and the cluster ID from the name of a backup history, which has the form
 /// `DATASET-CLUSTER-INCARNATION`.
-pub(crate) fn ids_of_history(history: &str) -> Option<(&str, &str)> {
+fn ids_of_history(history: &str) -> Option<(&str, &str)> {
     history.rsplit_once('-')?.0.split_once('-')
 }
 

@@ -24,15 +24,16 @@ pub struct MemberReport {
     /// The incarnation of the data, which increases with every restore. It is independent of the incarnations in
     /// `config_at` and in `ClusterIdentity`.
     pub incarnation: u64,
-    /// An ID that stays the same when the data is restored. It is 0 before the first backup, and for members that do
-    /// not report it.
+    /// An ID that stays the same when the data is restored. It is 0 before the first backup.
     pub dataset_id: u64,
     /// The latest restore, or `None` if the cluster was not restored at cluster version 0.4 or later.
     pub last_restore: Option<RestoreReport>,
-    /// The cluster's replica role and progress, or `None` below cluster version 0.4.
+    /// The cluster's replica role and progress, or `None` until the member has applied a cluster version.
     pub replica: Option<ReplicaReport>,
+    /// The member's release, such as `0.8.0`.
     pub version: String,
-    /// The cluster version, or an empty string if the members have not agreed on one.
+    /// The cluster version that the member has applied. It is `0.0` in a new cluster, and can be lower than the agreed
+    /// version while the member replays its log.
     pub cluster_version: String,
     pub role: Role,
     pub term: u64,
@@ -56,7 +57,7 @@ pub struct MemberReport {
     pub own_term_index: u64,
     pub own_term_committed: bool,
     pub own_term_applied: bool,
-    /// Leader only: the time since its election. 0 for members that do not report it.
+    /// Leader only: the time since its election.
     pub led_ms: u64,
     /// Leader only: the time since a majority last confirmed its leadership.
     pub quorum_confirmed_age_ms: u64,
@@ -87,15 +88,14 @@ pub struct MemberReport {
     /// The latest consistency violation that the member's audits found while the member was the leader. Empty if they
     /// found no violation.
     pub consistency_violation: String,
-    /// The time since the member last ran a consistency audit as the leader, or `u64::MAX` if it never has. `None` for
-    /// older members that do not report it.
-    pub audit_age_ms: Option<u64>,
-    /// The cluster settings that the member has applied, except settings at their default. None below cluster version
-    /// 0.1.
+    /// The time since the member last ran a consistency audit as the leader, or `u64::MAX` if it never has.
+    pub audit_age_ms: u64,
+    /// The cluster settings that the member has applied, except settings at their default. `None` until it has
+    /// applied a cluster version, because a new cluster refuses settings and a restarted member does not know them yet.
     pub settings: Option<BTreeMap<String, String>>,
-    /// The unfinished cross-cluster transactions, or `None` for members that do not report them.
+    /// The unfinished cross-cluster transactions.
     pub transactions: Option<TransactionsReport>,
-    /// The active alarms. `None` if the request failed, or if the member is too old to serve alarms on its admin port.
+    /// The active alarms. `None` if the request failed.
     pub alarms: Option<AlarmReport>,
 }
 

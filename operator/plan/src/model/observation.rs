@@ -45,7 +45,7 @@ pub struct Observation {
     pub broken_links: Vec<DiagnosedLink>,
     /// The result of the linearizable read with which this pass probed the cluster. `None` if no member answered.
     pub probe: Option<Probe>,
-    /// The members' authentication status. `None` if no member responded, or below cluster version 0.3.
+    /// The members' authentication status. `None` if no member responded.
     pub authentication: Option<AuthenticationReport>,
     /// The state of the certificates. None without TLS.
     pub tls: Option<TlsReport>,

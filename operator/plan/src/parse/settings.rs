@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_api::{ClientOverrides, OnTimeout, OnUnavailable, ReadGuarantees, Replication, SynchronousCommit, units};
 use quorate_member::ReplicationPolicy;
 
-pub(crate) const OVERRIDES: &str = "replication-overrides";
+const OVERRIDES: &str = "replication-overrides";
 
 /// The longest replication timeout that members accept. If the timeout is longer, members reject the whole settings
 /// update.

@@ -9,7 +9,6 @@ use super::progress::{progressing, stalled};
 use super::storage::storage_healthy;
 use super::writable::writable;
 use super::{ConditionText, StatusFacts, findings, no, objects, places, replica, unknown, voters, yes};
-use crate::concerns::authentication::supports_authentication;
 use crate::model::intent::Intent;
 use crate::model::member::MemberRecord;
 use crate::model::member_report::ConfigMember;
@@ -161,13 +160,10 @@ fn ready_when_steady(facts: &StatusFacts<'_>, (writable, _, why): &ConditionText
     if let Some(of_replica) = replica::ready(facts) {
         return of_replica;
     }
-    // Members report alarms on the admin port only in releases that support authentication. A cluster with older
-    // members must still become Ready, although its alarms are unknown.
-    let has_alarms = facts.leader.is_some_and(|leader| supports_authentication(&leader.report.cluster_version));
     match writable {
         ConditionStatus::False => no(Reason::WritesRefused, why.clone()),
-        ConditionStatus::Unknown if has_alarms => unknown(Reason::AlarmsUnknown, why.clone()),
-        ConditionStatus::True | ConditionStatus::Unknown => {
+        ConditionStatus::Unknown => unknown(Reason::AlarmsUnknown, why.clone()),
+        ConditionStatus::True => {
             let voters = format!(
                 "{} caught up",
                 counted_as(facts.config_report.map_or(0, |w| voters(w).count()), "voter,", "voters, all")
@@ -287,11 +283,9 @@ fn topology_satisfied(facts: &StatusFacts<'_>) -> ConditionText {
 
 /// Whether writes reach all replicas that `spec.replication` requires.
 fn replication_satisfied(facts: &StatusFacts<'_>) -> ConditionText {
-    let Some(leader) = facts.leader else {
+    let health = facts.leader.and_then(|leader| leader.report.replication.as_ref());
+    let Some(ReplicationHealth { policy, is_satisfied, is_degraded, missing }) = health else {
         return unknown(Reason::NoLeader, "there is no leader, so nothing is written");
-    };
-    let Some(ReplicationHealth { policy, is_satisfied, is_degraded, missing }) = &leader.report.replication else {
-        return unknown(Reason::NotTold, "the leader does not report its replication state");
     };
     let missing = missing.join(", ");
     match (is_satisfied, is_degraded) {
@@ -311,11 +305,9 @@ fn replication_satisfied(facts: &StatusFacts<'_>) -> ConditionText {
 
 /// Whether a prepared transaction has waited unusually long for its outcome.
 fn transactions_in_doubt(facts: &StatusFacts<'_>) -> ConditionText {
-    let Some(leader) = facts.leader else {
+    let transactions = facts.leader.and_then(|leader| leader.report.transactions.as_ref());
+    let Some(TransactionsReport { in_doubt, in_doubt_since_ms, .. }) = transactions else {
         return unknown(Reason::NoLeader, "there is no leader, so no transaction can finish");
-    };
-    let Some(TransactionsReport { in_doubt, in_doubt_since_ms, .. }) = &leader.report.transactions else {
-        return unknown(Reason::NotTold, "the leader does not report cross-cluster transactions");
     };
     let is_long = |since: &u64| facts.input.now_ms.saturating_sub(*since) >= IN_DOUBT_MS_MAX;
     match in_doubt_since_ms.filter(is_long) {
@@ -403,7 +395,7 @@ fn data_consistent(facts: &StatusFacts<'_>) -> ConditionText {
             Some(_) => unknown(
                 Reason::NotAudited,
                 format!(
-                    "no consistency audit has finished for {} min; all members must support audits, and --audit-interval must be above 0",
+                    "no consistency audit has finished for {} min; --audit-interval must be above 0",
                     AUDIT_AGE_MS_MAX / 60_000
                 ),
             ),
@@ -413,13 +405,12 @@ fn data_consistent(facts: &StatusFacts<'_>) -> ConditionText {
 }
 
 /// Whether the cluster counts as recently audited. After a leader change, the previous leader's audit stays valid for
-/// `AUDIT_AGE_MS_MAX`. A leader of an earlier release always counts as audited, because it runs audits but does not
-/// report when it last did so.
+/// `AUDIT_AGE_MS_MAX`.
 fn is_audited(facts: &StatusFacts<'_>, leader: &MemberReport) -> bool {
     let before = facts.input.previous.and_then(|p| p.condition(ConditionType::DataConsistent.as_str()));
     let was_audited = before.is_some_and(|c| c.status == ConditionStatus::True);
     let is_new = leader.led_ms <= AUDIT_AGE_MS_MAX;
-    leader.audit_age_ms.is_none_or(|age| age <= AUDIT_AGE_MS_MAX) || (is_new && was_audited)
+    leader.audit_age_ms <= AUDIT_AGE_MS_MAX || (is_new && was_audited)
 }
 
 fn degraded(facts: &StatusFacts<'_>, available: &ConditionText, writable: &ConditionText) -> ConditionText {

@@ -55,7 +55,6 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
     let facts = StatusFacts { input, leader: view.leader, config_report: view.configuration(), view, participants };
     let previous = input.previous;
     let applied = cluster.and_then(|cluster| applied_spec(cluster, &facts.view, input.plan.report.is_settled));
-    let last_restore = restore::last_restore(&facts);
     let settings = facts.leader.and_then(|leader| leader.report.settings.as_ref());
     ConsistentClusterStatus {
         observed_generation: Some(identity.generation),
@@ -74,8 +73,8 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
         ready_replicas: count(facts.ready_voters()),
         selector: Some(names::selector(&identity.lineage)),
         cluster_id: cluster_id(&facts),
-        dataset_id: restore::dataset_id(&facts, last_restore.as_ref()),
-        last_restore,
+        dataset_id: restore::dataset_id(&facts),
+        last_restore: restore::last_restore(&facts),
         replica: replica::replica_status(&facts),
         incarnation: facts.leader.map(|l| number(l.report.incarnation)).or_else(|| previous?.incarnation),
         cluster_version: facts

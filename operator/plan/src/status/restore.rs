@@ -6,7 +6,6 @@ use quorate_api::{ConsistentClusterStatus, RestoreStatus, RestoredData, names, u
 use super::{StatusFacts, number};
 use crate::concerns::recovery::restore::restored_data;
 use crate::model::intent::Intent;
-use crate::model::inventory::{ids_of_history, parse_id};
 use crate::model::member_report::MemberReport;
 
 /// Builds `status.lastRestore` when the leader first reports a new incarnation, which a restore or a failover starts.
@@ -64,12 +63,10 @@ fn restored_by_operator(facts: &StatusFacts<'_>, report: &MemberReport) -> Optio
     restored_data(cluster, facts.input.observed).filter(|_| is_recent && report.has_initial_data())
 }
 
-/// Returns the dataset ID. Members older than 0.4 do not report this ID. If such a cluster was restored from a
-/// repository, the ID is taken from the name of the restored backup history.
-pub(super) fn dataset_id(facts: &StatusFacts<'_>, last_restore: Option<&RestoreStatus>) -> Option<String> {
+/// Returns the dataset ID that the leader reports, or else that of the previous status within the same incarnation.
+pub(super) fn dataset_id(facts: &StatusFacts<'_>) -> Option<String> {
     let reported = facts.leader.map(|leader| leader.report.dataset_id).filter(|id| *id != 0);
-    let of_history = || parse_id(ids_of_history(last_restore?.data.history.as_deref()?)?.0);
     let previous = |status: &ConsistentClusterStatus| status.dataset_id.clone();
     let kept = || facts.input.previous.filter(|_| in_new_incarnation(facts).is_none()).and_then(previous);
-    reported.or_else(of_history).map(|id| format!("{id:016x}")).or_else(kept)
+    reported.map(|id| format!("{id:016x}")).or_else(kept)
 }

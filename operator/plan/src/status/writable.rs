@@ -27,10 +27,7 @@ pub(super) fn writable(facts: &StatusFacts<'_>, available: &ConditionText) -> Co
     refusal.or_else(|| delay(facts, facts.leader?.report)).or_else(|| no_endpoints(facts)).unwrap_or_else(|| {
         match voters_alarms(facts).next() {
             Some(_) => yes(Reason::WritesAccepted, "the leader commits writes, and no alarm restricts them"),
-            None => unknown(
-                Reason::AlarmsUnknown,
-                "no voter reported its alarms; that needs members of version 0.3 or later",
-            ),
+            None => unknown(Reason::AlarmsUnknown, "no voter reported its alarms"),
         }
     })
 }

@@ -158,11 +158,8 @@ pub enum UserProblem {
     RevocationPending(String),
     /// The user has credentials, but only the part of its spec that the grant covers is applied.
     GrantExceeded(String),
-    ClusterTooOld,
     /// The cluster is a replica and cannot provide the credentials. The string gives the reason.
     OnReplica(String),
-    /// The user has a quota, and the cluster version is below 0.4.
-    QuotaUnsupported,
     ClusterUnavailable,
     /// The Secret with this name exists, but does not belong to this user.
     SecretConflict(String),
@@ -194,18 +191,6 @@ impl UserProblem {
                 ),
             ),
             UserProblem::OnReplica(why) => ("ClusterIsReplica", format!("{cluster} is a replica, and {why}")),
-            UserProblem::ClusterTooOld => (
-                "ClusterTooOld",
-                format!(
-                    "ConsistentUser resources need cluster version 0.3; upgrade spec.image of {cluster}, and raise or remove its spec.maxClusterVersion"
-                ),
-            ),
-            UserProblem::QuotaUnsupported => (
-                "ClusterTooOld",
-                format!(
-                    "spec.quota needs cluster version 0.4, so the user is not limited; upgrade spec.image of {cluster}, and raise or remove its spec.maxClusterVersion"
-                ),
-            ),
             UserProblem::ClusterUnavailable => {
                 ("ClusterUnavailable", format!("{cluster} is unavailable; changes are applied when it recovers"))
             }

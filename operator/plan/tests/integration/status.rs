@@ -169,19 +169,14 @@ fn data_consistency_is_unknown_without_a_recent_audit_except_just_after_an_elect
     let world = settled();
     let (intent, observed) = (world.intent(), world.observe());
     let made = plan(&intent, &observed, world.now_ms, names::seed("c1"));
-    let status_of = |audit_age_ms: Option<u64>, led_ms: u64, previous: Option<&ConsistentClusterStatus>| {
+    let status_of = |audit_age_ms: u64, led_ms: u64, previous: Option<&ConsistentClusterStatus>| {
         let mut observed = observed.clone();
         observed.reports.iter_mut().for_each(|report| (report.audit_age_ms, report.led_ms) = (audit_age_ms, led_ms));
         status(StatusInput { intent: &intent, observed: &observed, plan: &made, previous, now_ms: 0, failure: None })
     };
-    let (never, hour_ms) = (Some(u64::MAX), 3_600_000);
-    let audited = status_of(Some(5_000), hour_ms, None);
+    let (never, hour_ms) = (u64::MAX, 3_600_000);
+    let audited = status_of(5_000, hour_ms, None);
     assert_eq!(reason(&audited, "DataConsistent"), "True NoViolation");
-    assert_eq!(
-        reason(&status_of(None, hour_ms, None), "DataConsistent"),
-        "True NoViolation",
-        "members of an earlier version do not report audits"
-    );
     assert_eq!(reason(&status_of(never, 1_000, Some(&audited)), "DataConsistent"), "True NoViolation");
     assert_eq!(
         reason(&status_of(never, 1_000, None), "DataConsistent"),
@@ -189,7 +184,7 @@ fn data_consistency_is_unknown_without_a_recent_audit_except_just_after_an_elect
         "no member has ever run an audit"
     );
     assert_eq!(reason(&status_of(never, hour_ms, Some(&audited)), "DataConsistent"), "Unknown NotAudited");
-    assert_eq!(reason(&status_of(Some(hour_ms), hour_ms, Some(&audited)), "DataConsistent"), "Unknown NotAudited");
+    assert_eq!(reason(&status_of(hour_ms, hour_ms, Some(&audited)), "DataConsistent"), "Unknown NotAudited");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use quorate_plan::ClusterIdentity;
 use quorate_plan::backup::BackupSource;
 use quorate_plan::backup::scan::ScanRequest;
 
-use crate::kubernetes::render::objects::{ADMIN_PORT, CLIENT_PORT, host};
+use crate::kubernetes::render::objects::{ADMIN_PORT, host};
 
 pub(in crate::kubernetes) const STATUS_PORT: u16 = 2390;
 pub(super) const REPOSITORY: &str = "/repository";
@@ -16,10 +16,6 @@ pub(in crate::kubernetes) const FETCHED_FILE: &str = "/scratch/backup.db";
 
 pub(in crate::kubernetes) fn secret_directory(name: &str) -> String {
     format!("/secrets/{name}")
-}
-
-pub(super) fn member_port(source: &BackupSource) -> i32 {
-    if source.has_backup_api() { ADMIN_PORT } else { CLIENT_PORT }
 }
 
 /// Returns the arguments of the command that stores a backup, verifies it, and then prunes old backups.
@@ -115,8 +111,7 @@ fn connection(source: &BackupSource, prefers_followers: bool) -> Vec<String> {
     members
         .sort_by_key(|member| (prefers_followers.then_some((!member.ready, member.role != "Follower")), &member.name));
     let scheme = if secret.is_some() { "https" } else { "http" };
-    let endpoints =
-        members.iter().map(|m| format!("endpoints={scheme}://{}:{}", host(identity, &m.name), member_port(source)));
+    let endpoints = members.iter().map(|m| format!("endpoints={scheme}://{}:{ADMIN_PORT}", host(identity, &m.name)));
     let files = secret.iter().flat_map(|secret| {
         [("cacert", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key")]
             .map(|(option, file)| format!("{option}={}/{file}", secret_directory(secret)))

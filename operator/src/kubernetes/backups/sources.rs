@@ -37,7 +37,7 @@ impl BackupScope<'_> {
         Ok(BackupInputs { sources, secret_versions, image })
     }
 
-    /// Backup pods run the operator's image, because the members' image may predate the backup commands.
+    /// Returns the image of backup pods. It is the operator's, whose commands have the flags that the operator passes.
     pub(super) fn image(&self, cluster: &ValidatedCluster) -> String {
         self.context.args.image.clone().unwrap_or_else(|| cluster.image.clone())
     }

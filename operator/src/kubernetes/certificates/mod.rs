@@ -395,8 +395,7 @@ fn expiry_fault(heard: &BTreeMap<String, Vec<TlsPlane>>, now: i64) -> Option<Cer
     }
     let is_overdue = |listener: &TlsPlane| {
         let TlsPlane { not_before, not_after, .. } = *listener;
-        // Older members do not report `not_before`.
-        not_before > 0 && CertificateInfo { sha256: String::new(), not_before, not_after }.is_overdue(now)
+        CertificateInfo { sha256: String::new(), not_before, not_after }.is_overdue(now)
     };
     let (record, listener) = shown.iter().find(|(_, listener)| is_overdue(listener))?;
     let (role, until) = (&listener.role, ends(listener.not_after));
@@ -431,22 +430,20 @@ mod tests {
 
     #[test]
     fn a_certificate_overdue_for_renewal_is_reported_before_it_expires() {
-        let fault_at = |not_before: i64, now: i64| {
+        let fault_at = |now: i64| {
             let listener = TlsPlane {
                 role: "client".to_owned(),
                 mode: "required".to_owned(),
                 leaf_sha256: "a".to_owned(),
                 trust_sha256: String::new(),
-                not_before,
+                not_before: 1,
                 not_after: 1_000,
             };
             expiry_fault(&BTreeMap::from([("orders-x".to_owned(), vec![listener])]), now).unwrap_or_default()
         };
-        assert_eq!(fault_at(1, 850), "", "the certificate is due for renewal but not overdue");
-        assert!(fault_at(1, 910).contains("client certificate that orders-x uses expires at 1970-01-01T00:16:40Z"));
-        assert!(fault_at(1, 1_000).contains("has expired"));
-        assert_eq!(fault_at(0, 910), "", "no early warning is expected if an older member does not report not_before");
-        assert!(fault_at(0, 1_000).contains("has expired"));
+        assert_eq!(fault_at(850), "", "the certificate is due for renewal but not overdue");
+        assert!(fault_at(910).contains("client certificate that orders-x uses expires at 1970-01-01T00:16:40Z"));
+        assert!(fault_at(1_000).contains("has expired"));
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub fn render(cluster: &ValidatedCluster, template: &FollowerTemplate) -> Option
     if let SourceIntent::Quorate(remote) | SourceIntent::Etcd(remote) = source {
         mount_secrets(&mut spec, remote);
     }
-    // The follower of release 0.4 refuses --discard-revision for an etcd source, but ignores this variable.
+    // Set the variable instead of --discard-revision, as in the pods that already exist.
     if let (SourceIntent::Etcd(_), Some(revision)) = (source, template.discard_revision) {
         let variable =
             EnvVar { name: "QUORATE_DISCARD_REVISION".to_owned(), value: Some(revision.to_string()), value_from: None };

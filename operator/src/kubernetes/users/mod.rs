@@ -20,7 +20,7 @@ use futures::stream::FuturesUnordered;
 use kube::Client;
 use quorate_api::user::ConsistentUser;
 use quorate_plan::users::{UserProblem, cluster_of};
-use quorate_plan::{AuthenticationReport, ClusterKey, Intent, RefusedSpec, ValidatedCluster, supports_authentication};
+use quorate_plan::{AuthenticationReport, ClusterKey, Intent, RefusedSpec, ValidatedCluster};
 use tonic::transport::Channel;
 
 use super::certificates::Lifetimes;
@@ -83,10 +83,7 @@ impl UserTargets {
             uses_tls: cluster.tls.serves_clients(observed),
             is_replica: leader.is_some_and(|report| quorate_plan::takes_users_from_source(&cluster, report)),
             cluster,
-            authentication: match leader {
-                Some(report) if !supports_authentication(&report.cluster_version) => Err(UserProblem::ClusterTooOld),
-                _ => leader.and(observed.authentication).ok_or(UserProblem::ClusterUnavailable),
-            },
+            authentication: leader.and(observed.authentication).ok_or(UserProblem::ClusterUnavailable),
             incarnation: leader.map_or(0, |report| report.incarnation),
             admin: url.map(|url| (url.clone(), seen.admin_tls.get(url).cloned())),
         });

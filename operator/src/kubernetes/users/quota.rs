@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use quorate_plan::users::{ObservedQuota, QuotaLimits, UserProblem};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::quotas_client::QuotasClient;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use crate::auth::call;
 
@@ -34,23 +34,13 @@ fn to_wire(name: String, QuotaLimits { users, prefixes, limits, report_only }: Q
 }
 
 fn problem(status: Status) -> UserProblem {
-    let is_unsupported = status.metadata().get("quorate-reason").is_some_and(|reason| reason == "UNSUPPORTED");
-    if is_unsupported || status.code() == Code::Unimplemented {
-        UserProblem::QuotaUnsupported
-    } else {
-        UserProblem::Failed(format!("cannot read or change the cluster's quotas: {}", status.message()))
-    }
+    UserProblem::Failed(format!("cannot read or change the cluster's quotas: {}", status.message()))
 }
 
 impl ClusterQuotas {
     pub async fn read(channel: Channel) -> Result<ClusterQuotas, UserProblem> {
         let mut quotas = ClusterQuotas { client: QuotasClient::new(channel), observed: BTreeMap::new() };
-        match quotas.list(String::new()).await {
-            Ok(observed) => quotas.observed = observed,
-            // Members older than release 0.4 do not support quotas.
-            Err(UserProblem::QuotaUnsupported) => {}
-            Err(problem) => return Err(problem),
-        }
+        quotas.observed = quotas.list(String::new()).await?;
         Ok(quotas)
     }
 

@@ -16,7 +16,7 @@ pub(super) enum BackupProvenance {
 
 impl BackupProvenance {
     /// Determines which cluster a backup belongs to. A dataset ID survives restores, whereas every rebuild changes the
-    /// cluster ID. Members before 0.4 do not report their dataset ID.
+    /// cluster ID. Old backups and clusters without a backup have no dataset ID.
     pub fn of(backup: &CopyContents, known: &LastKnown) -> BackupProvenance {
         let (dataset_id, cluster_id) = (parse_id(&backup.dataset_id), parse_id(&backup.cluster_id));
         let own = |id: &Option<String>| id.as_deref().and_then(parse_id);

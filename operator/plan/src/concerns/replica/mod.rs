@@ -17,8 +17,7 @@ use quorate_api::replica::{ObservedRole, ReplicaRole};
 use crate::model::intent::ValidatedCluster;
 use crate::model::member_report::MemberReport;
 
-/// Whether the member reports its cluster as a primary. Below cluster version 0.4 there are no roles, and every cluster
-/// is a primary.
+/// Whether the member reports its cluster as a primary. A new cluster is one before it reports a role.
 pub(crate) fn is_primary(report: &MemberReport) -> bool {
     report.replica.as_ref().is_none_or(|state| state.role == ObservedRole::Primary)
 }

@@ -204,11 +204,9 @@ fn decide(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, verdict: RoleVerdict
 fn verdict(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> RoleVerdict {
     let Some(facts) = RoleFacts::of(pass, leader) else {
         return match &pass.cluster.replica {
-            Some(wanted) if wanted.role == ReplicaRole::Replica => RoleVerdict::Wait(format!(
-                "a replica needs cluster version 0.4, and the cluster is at {:?}; upgrade spec.image, and raise or remove \
-                 spec.maxClusterVersion",
-                leader.report.cluster_version
-            )),
+            Some(wanted) if wanted.role == ReplicaRole::Replica => {
+                RoleVerdict::Wait("the leader has not reported the cluster's role yet".to_owned())
+            }
             Some(_) | None => RoleVerdict::Settled,
         };
     };
@@ -225,8 +223,8 @@ fn verdict(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> RoleVerdict {
 }
 
 impl<'a> RoleFacts<'a> {
-    /// Collects the inputs for deciding the cluster's role. Returns `None` if `spec.replica` is absent or the cluster
-    /// version is below 0.4.
+    /// Collects the inputs for deciding the cluster's role. Returns `None` if `spec.replica` is absent or the leader
+    /// has not reported a role.
     fn of(pass: &Pass<'a>, leader: ConfirmedLeader<'a>) -> Option<RoleFacts<'a>> {
         let (cluster, observed) = (pass.cluster, pass.view.observed);
         let wanted = cluster.replica.as_ref()?;

@@ -318,7 +318,7 @@ fn a_lost_backup_is_reported_until_it_is_replaced_or_reappears() {
         if is_suspended {
             world.rig.schedule.spec.suspend = true;
         } else {
-            world.rig.sources = source(0, "0.3", 1);
+            world.rig.sources = source(0, 1);
         }
         world.set_state(&format!("orders/h1/{newest}"), ScannedState::Missing);
         for is_reachable in [true, false] {

@@ -18,12 +18,12 @@ const START: &str = "2026-03-27T12:00:00Z";
 const HOUR: u64 = 3_600;
 const DAY: u64 = 24 * HOUR;
 
-fn source(replicas: u32, version: &str, incarnation: u64) -> Result<Vec<BackupSource>, BackupProblem> {
+fn source(replicas: u32, incarnation: u64) -> Result<Vec<BackupSource>, BackupProblem> {
     let available =
         json!({"type": "Available", "status": "True", "reason": "Read", "message": "", "lastTransitionTime": START});
     let cluster = json!({
         "metadata": {"name": "orders", "uid": "c1"}, "spec": {"replicas": replicas},
-        "status": {"clusterVersion": version, "incarnation": incarnation, "conditions": [available]},
+        "status": {"incarnation": incarnation, "conditions": [available]},
     });
     Ok(vec![BackupSource::of(&from_value(cluster).expect("a cluster"), None)?])
 }
@@ -52,7 +52,7 @@ impl ScheduleRig {
         let now_ms = unix_ms(START).expect("a time");
         ScheduleRig {
             schedule: from_value(schedule).expect("a schedule"),
-            sources: source(3, "0.3", 1),
+            sources: source(3, 1),
             backups: Vec::new(),
             now_ms,
         }
@@ -191,7 +191,7 @@ fn a_stuck_backup_is_replaced_once_the_schedules_spec_is_corrected() {
 #[test]
 fn a_restored_cluster_is_backed_up_immediately() {
     let mut rig = ScheduleRig::started(verified());
-    rig.sources = source(3, "0.3", 2);
+    rig.sources = source(3, 2);
     assert_eq!(rig.reason(), "InProgress");
     assert!(rig.starts_after(5));
 }
@@ -199,7 +199,7 @@ fn a_restored_cluster_is_backed_up_immediately() {
 #[test]
 fn no_backup_is_due_while_the_cluster_is_stopped_or_the_schedule_suspended() {
     let (mut stopped, mut suspended) = (ScheduleRig::started(verified()), ScheduleRig::started(verified()));
-    (stopped.sources, suspended.schedule.spec.suspend) = (source(0, "0.3", 1), true);
+    (stopped.sources, suspended.schedule.spec.suspend) = (source(0, 1), true);
     for (mut rig, reason) in [(stopped, "ClusterStopped"), (suspended, "Suspended")] {
         assert!(!rig.starts_after(90 * DAY));
         assert_eq!((rig.reason(), rig.status("/overdueTime")), (json!(reason), Value::Null));
@@ -266,16 +266,6 @@ fn multi_cluster_and_single_cluster_backups_cannot_share_a_folder() {
         let backup = from_value(json!({"metadata": {}, "spec": like.spec.settings})).unwrap();
         assert_eq!(check_backup(&backup, [schedule].into_iter()).is_ok(), is_allowed);
     }
-}
-
-#[test]
-fn members_of_old_releases_are_backed_up_through_the_client_port_without_an_archiver() {
-    let mut rig = ScheduleRig::new(Value::Null);
-    rig.sources = source(3, "0.1", 1);
-    assert_eq!(rig.sources.as_ref().unwrap()[0].tls_secret().unwrap(), "orders-client-tls");
-    assert!(rig.starts_after(0) && plan_archiver(&rig.input(), &[]).report.is_none());
-    rig.schedule.spec.point_in_time = Some(true);
-    assert_eq!(plan_archiver(&rig.input(), &[]).report.unwrap().unwrap_err().reason, "Unsupported");
 }
 
 fn archiver(name: &str, lag_seconds: f64) -> ArchiverPod {

@@ -509,7 +509,7 @@ impl Stage {
             cluster_id: ClusterId(0xc1),
             member_id: id_of(name),
             incarnation: 1,
-            version: "0.1.0".to_owned(),
+            version: "0.8.0".to_owned(),
             role: if leads {
                 Role::Leader
             } else if is_learner {
@@ -527,7 +527,7 @@ impl Stage {
             commit_wait_ms: 0,
             pending_entries: 0,
             leader_contact_age_ms: 15,
-            cluster_version: "0.1".to_owned(),
+            cluster_version: "0.8".to_owned(),
             elections: 2,
             own_term_index: if leads { 41_000 } else { 0 },
             own_term_committed: leads,
@@ -548,14 +548,14 @@ impl Stage {
             disk_low: false,
             rot_open: 0,
             slow: None,
-            replication: None,
+            replication: leads.then(satisfied_majority),
             consistency_violation: String::new(),
             dataset_id: 0,
             last_restore: None,
             replica: None,
-            audit_age_ms: Some(1_000),
+            audit_age_ms: 1_000,
             settings: None,
-            transactions: None,
+            transactions: Some(TransactionsReport::default()),
             alarms: Some(AlarmReport::default()),
         }
     }
@@ -773,6 +773,10 @@ impl Stage {
         }
         short(&out)
     }
+}
+
+fn satisfied_majority() -> ReplicationHealth {
+    ReplicationHealth { policy: "MAJORITY".to_owned(), is_satisfied: true, is_degraded: false, missing: Vec::new() }
 }
 
 /// Returns the connection details of a cluster that requires TLS, or of one without TLS if `cas` is empty.

@@ -23,7 +23,7 @@ impl Stage {
                 (self.observed.reports, self.leader) = (vec![report], Some(name));
             }
             ["client-restores", incarnation] => self.report(None)?.incarnation = incarnation.parse().ok()?,
-            // Simulate members of release 0.4, which record each restore.
+            // Make the leader report the restore that began its incarnation.
             ["members-record", ref rest @ ..] => {
                 let report = self.report(None)?;
                 report.last_restore = Some(RestoreReport {

@@ -28,9 +28,7 @@ impl Stage {
                 alarms.corrupt.push(id_of(name));
                 alarms.is_write_protected = origin == "administrator";
             }),
-            ["alarms-unread", "cluster-version", version] => self.observed.reports.iter_mut().for_each(|report| {
-                (report.alarms, report.cluster_version) = (None, version.to_owned());
-            }),
+            ["alarms-unread"] => self.observed.reports.iter_mut().for_each(|report| report.alarms = None),
             ["flush-waits", name, seconds] => {
                 self.report(Some(&full(name)))?.flush_wait_ms = seconds.parse::<u64>().ok()? * 1_000;
             }
