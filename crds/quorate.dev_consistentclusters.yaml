@@ -662,7 +662,7 @@ spec:
                 type: array
               maxClusterVersion:
                 description: |-
-                  Highest cluster version that the members may enable, such as "0.3". Set it before an upgrade to keep a rollback
+                  Highest cluster version that the members may enable, at least "0.7". Set it before an upgrade to keep a rollback
                   possible, and remove it to enable the new features. It never lowers the cluster version. A change restarts the
                   members one at a time. Defaults to the annotation quorate.dev/max-cluster-version, or to no limit.
                 maxLength: 11

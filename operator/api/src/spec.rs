@@ -108,7 +108,7 @@ pub struct ConsistentClusterSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub image_pull_secrets: Vec<SecretRef>,
-    /// Highest cluster version that the members may enable, such as "0.3". Set it before an upgrade to keep a rollback
+    /// Highest cluster version that the members may enable, at least "0.7". Set it before an upgrade to keep a rollback
     /// possible, and remove it to enable the new features. It never lowers the cluster version. A change restarts the
     /// members one at a time. Defaults to the annotation quorate.dev/max-cluster-version, or to no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -202,6 +202,8 @@ vocabulary! {
         ForeignLearner [Ready, Progressing, Stalled],
         /// Two members have the same name.
         AmbiguousMember [Ready, Progressing, Stalled],
+        /// The cluster version, or the release or hold of a member, is below 0.7, so the operator repairs nothing.
+        UnsupportedVersion [Ready, Progressing, Stalled],
         /// Volumes exist without members, and bootstrapping a new cluster would hide their data.
         BootstrapRefused [Ready, Progressing, Stalled],
         /// It is not clear which retained volumes to adopt.

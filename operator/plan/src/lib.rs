@@ -79,6 +79,7 @@
 //! - An unreachable member may still be running. It is replaced only after a timeout, and only by a learner that has
 //!   caught up.
 //! - A replica becomes the primary only after a handover, or after a request that names the current failover token.
+//! - A cluster below the lowest supported cluster version is not repaired, and gets no other image while members run.
 //! - A pass takes at most one step.
 
 #[cfg(feature = "backups")]
@@ -123,7 +124,7 @@ pub use model::member_report::{
 pub use model::observation::{
     ClusterAccess, DeferredStep, Neighbours, Observation, OtherCluster, Presence, SharedObjects, TlsReport,
 };
-pub use model::report::{Blocked, Decision, Operation, Plan, PlannedStep, Report, Waiting};
+pub use model::report::{BelowFloor, Blocked, Decision, Operation, Plan, PlannedStep, Report, Waiting};
 pub use model::step::{Eviction, MemberStep, ObjectStep, RecordFor, Step, StepName};
 pub use participants::{FoundParticipant, Standing, cas_by_cluster};
 pub use planner::plan;

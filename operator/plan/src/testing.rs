@@ -47,6 +47,7 @@ pub fn running(image: &str) -> MemberRecord {
         scheduled_ms: None,
         created_ms: 0,
         tls_modes,
+        max_cluster_version: None,
         resizable: None,
     };
     MemberRecord { pod: Some(pod), ..record(tls_modes) }

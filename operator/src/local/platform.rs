@@ -229,6 +229,7 @@ fn pod(record: &str, supervisor: &Supervisor) -> Option<Pod> {
         waiting_reason,
         template_hash: process.template_hash.clone(),
         image: process.image.clone(),
+        max_cluster_version: process.max_cluster_version.clone(),
         node: None,
         zone: None,
         scheduled_ms: None,

@@ -38,7 +38,7 @@ pub(super) struct MemberProcess {
     pub image: String,
     pub created_ms: u64,
     arguments: Vec<String>,
-    max_cluster_version: Option<String>,
+    pub max_cluster_version: Option<String>,
     log: PathBuf,
     child: Option<Child>,
     started: Instant,

@@ -119,13 +119,13 @@ pub async fn standard_forms(cluster: &Cluster) -> Result<String> {
     spec["resources"] = json!({"limits": {"cpu": 0.5, "ephemeral-storage": "100Mi"}});
     spec["timing"] = json!({"profile": "Custom", "heartbeat": "0.1s", "election": "1.5s"});
     spec["options"] = json!({"autoCompactionRetention": "1.5d", "maxBatchDelay": "500us"});
-    spec["maxClusterVersion"] = json!("0.1");
+    spec["maxClusterVersion"] = json!("0.7");
     cluster.apply(&manifest).await?;
     up(cluster, name).await?;
     let policy = spec_of(cluster, "networkpolicy/forms").await?;
     ensure!(policy["ingress"][1]["from"] == json!([peer]), "{policy}");
     let version = text(&object(cluster, name).await?, "/status/clusterVersion");
-    ensure!(version == "0.1", "the cluster version is {version:?}");
+    ensure!(version == "0.7", "the cluster version is {version:?}");
     edit(cluster, name, json!({"maxClusterVersion": null})).await?;
     let risen = format!("--for=jsonpath={{.status.clusterVersion}}={}", crate::upgrade::CURRENT_VERSION);
     cluster.mine(&["wait", "qcc/forms", &risen, "--timeout=120s"]).await?;

@@ -25,4 +25,5 @@ pub(crate) mod scale_to_zero;
 pub(crate) mod settings;
 pub(crate) mod shared_objects;
 mod symptoms;
+pub(crate) mod version_floor;
 pub(crate) mod volumes;

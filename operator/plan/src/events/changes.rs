@@ -132,6 +132,7 @@ fn blocked_note(before: &ConsistentClusterStatus, pass: &EventInput<'_>) -> Opti
         | Blocked::AmbiguousMember { .. }
         | Blocked::ForeignLearner { .. }
         | Blocked::RoleConflict { .. }
+        | Blocked::UnsupportedVersion { .. }
         | Blocked::RequestRefused { .. } => EventReason::StepBlocked,
     };
     Some(EventDraft::new(reason, text))

@@ -206,6 +206,8 @@ pub struct Pod {
     /// Hash of the template this pod was made from.
     pub template_hash: String,
     pub image: String,
+    /// The `--max-cluster-version` with which the member runs.
+    pub max_cluster_version: Option<String>,
     pub node: Option<String>,
     pub zone: Option<String>,
     /// When the pod was bound to a node, in milliseconds since the Unix epoch.

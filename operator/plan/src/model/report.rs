@@ -5,6 +5,7 @@ use std::fmt;
 
 use quorate_api::units::{counted, counted_as};
 use quorate_api::{ConditionReason, RecoveryStatus, names};
+use quorate_member::sizing::ClusterVersion;
 
 use super::intent::HeldEdit;
 use super::member::MemberId;
@@ -383,6 +384,48 @@ pub enum Blocked {
     RestoreFailed { why: String },
     /// Applying `spec.replica.role` would discard data, or let two clusters accept writes.
     RoleConflict { why: String },
+    /// The cluster is below the lowest supported cluster version. `refused_edit` says why an edit is held, if one is.
+    UnsupportedVersion { cause: BelowFloor, refused_edit: Option<String> },
+}
+
+/// What shows that a cluster is below [`ClusterVersion::FLOOR`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BelowFloor {
+    /// The member runs an older release.
+    Release { member: String, release: String },
+    /// The member runs `image` with a lower `--max-cluster-version`.
+    Hold { member: String, image: String },
+    /// The members have agreed on this version.
+    Agreed(ClusterVersion),
+}
+
+impl fmt::Display for BelowFloor {
+    /// Writes the cause and both remedies.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (floor, supported) = (ClusterVersion::FLOOR, ClusterVersion::SUPPORTED);
+        let with_earlier_operator = |action: &str| format!("install operator {floor} and let it {action}");
+        let (cause, remedy) = match self {
+            BelowFloor::Release { member, release } => (
+                format!("{member} runs release {release}"),
+                with_earlier_operator(&format!("update the members to release {floor} without a lower hold")),
+            ),
+            BelowFloor::Hold { member, image } => (
+                format!("{member} is held at a lower cluster version"),
+                format!("set spec.image to {image} until all members have restarted without that hold"),
+            ),
+            BelowFloor::Agreed(version) => (
+                format!("the cluster version is {version}"),
+                format!("bring back the members that are down, or {}", with_earlier_operator("replace them")),
+            ),
+        };
+        write!(
+            f,
+            "the operator repairs nothing below cluster version {floor}, and {cause}. To upgrade without an outage, {remedy}. \
+             Otherwise take a backup, set spec.replicas to 0, wait until the members have stopped, and then set spec.replicas back \
+             and spec.image to release {supported} in one edit. Neither can be rolled back; see \
+             docs/operate/upgrades.md#upgrade-from-before-07"
+        )
+    }
 }
 
 impl Blocked {
@@ -409,6 +452,7 @@ impl Blocked {
             Blocked::RecoveryUnapproved { .. } => ConditionReason::RecoveryUnapproved,
             Blocked::RestoreFailed { .. } => ConditionReason::RestoreFailed,
             Blocked::RoleConflict { .. } => ConditionReason::RoleConflict,
+            Blocked::UnsupportedVersion { .. } => ConditionReason::UnsupportedVersion,
         }
     }
 }
@@ -432,6 +476,7 @@ impl fmt::Display for HeldEdit {
 }
 
 impl fmt::Display for Blocked {
+    #[allow(clippy::too_many_lines, reason = "one message for each variant")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Blocked::InvalidSpec { problems } => write!(f, "{}. Repairs are suspended until then", problems.join("; ")),
@@ -499,6 +544,10 @@ impl fmt::Display for Blocked {
             }
             Blocked::RestoreFailed { why } => write!(f, "cannot restore: {why}"),
             Blocked::RoleConflict { why } => f.write_str(why),
+            Blocked::UnsupportedVersion { cause, refused_edit: None } => cause.fmt(f),
+            Blocked::UnsupportedVersion { cause, refused_edit: Some(why) } => {
+                write!(f, "{cause}. The last edit is not applied: {why}")
+            }
             Blocked::RequestRefused { problems } => write!(f, "{}", problems.join("; ")),
         }
     }

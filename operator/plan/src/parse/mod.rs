@@ -22,6 +22,7 @@ use quorate_api::{
     PodAntiAffinity, ReclaimPolicy, Requests, ResourceAmounts, Resources, SecretRef, TimingProfile, Topology, names,
     units,
 };
+use quorate_member::sizing::ClusterVersion;
 
 use crate::model::defaults::Defaults;
 use crate::model::intent::{
@@ -155,12 +156,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         problems.push(format!("spec.progressDeadline is {progress_deadline:?}; set it to a duration such as 10m"));
         0
     });
-    if let Some(version) = max_cluster_version.as_ref().filter(|version| parse_cluster_version(version).is_none()) {
-        problems.push(format!(
-            "spec.maxClusterVersion (or the annotation {}) is {version:?}; write MAJOR.MINOR, at least \"0.1\"",
-            names::ANNOTATION_MAX_CLUSTER_VERSION
-        ));
-    }
+    problems.extend(max_cluster_version.as_deref().and_then(hold_problem));
     let restore = bootstrap.as_ref().and_then(|bootstrap| bootstrap.restore.clone());
     if let Some(location) = &restore {
         check_location("spec.bootstrap.restore", location, &mut problems);
@@ -259,6 +255,32 @@ pub(crate) fn parse_cluster_version(text: &str) -> Option<(u16, u16)> {
     let (major, minor) = text.split_once('.')?;
     let (major, minor) = (major.parse().ok()?, minor.parse().ok()?);
     ((major, minor) >= (0, 1) && text == format!("{major}.{minor}")).then_some((major, minor))
+}
+
+/// Returns the first two numbers of a release or a cluster version, such as `0.7.1` or `0.7`.
+pub(crate) fn major_and_minor(text: &str) -> Option<ClusterVersion> {
+    let mut numbers = text.split('.').map(|number| number.parse().ok());
+    Some(ClusterVersion::new(numbers.next()??, numbers.next()??))
+}
+
+/// Whether the text is a release or a cluster version below the lowest that is supported.
+pub(crate) fn is_below_floor(text: &str) -> bool {
+    major_and_minor(text).is_some_and(|version| version < ClusterVersion::FLOOR)
+}
+
+/// Validates `spec.maxClusterVersion`. The CRD accepts versions below the floor, because stored resources have them.
+fn hold_problem(version: &str) -> Option<String> {
+    let floor = ClusterVersion::FLOOR;
+    let remedy = match parse_cluster_version(version) {
+        None => format!("write MAJOR.MINOR, at least \"{floor}\""),
+        Some(_) if is_below_floor(version) => format!(
+            "set it to at least \"{floor}\" or remove it, which ends any rollback to a release before {floor}. To keep that \
+             rollback possible, install operator {floor}"
+        ),
+        Some(_) => return None,
+    };
+    let annotation = names::ANNOTATION_MAX_CLUSTER_VERSION;
+    Some(format!("spec.maxClusterVersion (or the annotation {annotation}) is {version:?}; {remedy}"))
 }
 
 fn check_topology(topology: &Topology, problems: &mut Vec<String>) -> Vec<FailureDomainKey> {
@@ -501,10 +523,10 @@ mod tests {
             let Intent::Run(run) = Intent::of(&cluster) else { return None };
             Some((run.template_hash(), run.max_cluster_version?))
         };
-        let (old, new) = (held(None, "0.1").unwrap(), held(Some("0.2"), "0.1").unwrap());
-        assert_eq!((old.1.as_str(), new.1.as_str()), ("0.1", "0.2"));
+        let (old, new) = (held(None, "0.7").unwrap(), held(Some("0.8"), "0.1").unwrap());
+        assert_eq!((old.1.as_str(), new.1.as_str()), ("0.7", "0.8"));
         assert_ne!(old.0, new.0, "a changed maxClusterVersion must restart the members");
-        for invalid in ["", "v0.1", "0.1.0", "0.0", "0.01", "1"] {
+        for invalid in ["", "v0.7", "0.7.0", "0.0", "0.07", "1", "0.1", "0.6"] {
             assert_eq!(held(None, invalid), None, "{invalid}");
         }
     }

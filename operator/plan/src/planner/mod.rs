@@ -33,6 +33,7 @@ use crate::concerns::rollout::{heal_without_leader, report_skipped, roll};
 use crate::concerns::scale_to_zero::scale_to_zero;
 use crate::concerns::settings::configure;
 use crate::concerns::shared_objects::shared_objects;
+use crate::concerns::version_floor::manage_below_floor;
 use crate::concerns::volumes::{await_growth, finish_volumes, grow_volumes};
 use crate::edits::judged;
 use crate::model::intent::{Intent, ValidatedCluster};
@@ -120,8 +121,9 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
     if let Some(what) = pass.view.observed.unread.first() {
         return Decision::Wait(Waiting::ObservationIncomplete { what: what.clone() });
     }
-    let first: [fn(&mut Pass<'_>) -> Next; 12] = [
+    let first: [fn(&mut Pass<'_>) -> Next; 13] = [
         adopt,
+        manage_below_floor,
         shared_objects,
         restore_drift,
         delete_superseded,

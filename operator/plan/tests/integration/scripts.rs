@@ -18,7 +18,7 @@ fn every_script_matches_its_stored_results() {
 /// Every `Waiting` and `Blocked` reason must appear in at least one script.
 #[test]
 fn every_condition_reason_appears_in_a_planner_script() {
-    const REASONS: [&str; 30] = [
+    const REASONS: [&str; 31] = [
         "ObservationIncomplete",
         "NoLeader",
         "ChangeInFlight",
@@ -49,6 +49,7 @@ fn every_condition_reason_appears_in_a_planner_script() {
         "VoterUnscheduled",
         "RolePending",
         "RoleConflict",
+        "UnsupportedVersion",
     ];
     let text: String = crate::script::all().into_iter().map(|s| s.text).collect();
     for reason in REASONS {

@@ -477,6 +477,7 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
             .to_owned(),
         resizable: resize::state(pod),
         image: spec.and_then(|spec| pod::member_in(spec)?.image.clone()).unwrap_or_default(),
+        max_cluster_version: spec.and_then(pod::max_cluster_version_in),
         zone: node.as_ref().and_then(|n| zones.get(n).cloned()),
         node,
         scheduled_ms: scheduled_ms(pod),
@@ -692,6 +693,24 @@ mod tests {
         let blocked = read("Pending", waits("PodInitializing"), none.clone(), waits("ImagePullBackOff"));
         assert_eq!(blocked, (text("Init:ImagePullBackOff"), None, false));
         assert_eq!(read("Pending", waits("PodInitializing"), none.clone(), runs()), (None, None, false));
+    }
+
+    #[test]
+    fn a_rendered_pod_is_observed_with_its_hold() {
+        for hold in [None, Some("0.7".to_owned())] {
+            let mut cluster = testing::cluster();
+            cluster.max_cluster_version.clone_from(&hold);
+            let facts = objects::RecordFacts {
+                name: "orders-x",
+                start: None,
+                template_hash: "h",
+                is_voter: true,
+                others: &[],
+                succeeds: None,
+            };
+            let pod = core::Pod { spec: Some(pod::pod_spec(&cluster, facts)), ..core::Pod::default() };
+            assert_eq!(observed_pod(&pod, &BTreeMap::new()).max_cluster_version, hold);
+        }
     }
 
     #[test]

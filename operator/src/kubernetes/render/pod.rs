@@ -78,6 +78,12 @@ pub(crate) fn member_in(spec: &PodSpec) -> Option<&Container> {
     spec.containers.iter().find(|container| container.name == CONTAINER)
 }
 
+/// Returns the hold on the cluster version that the member's container has.
+pub(crate) fn max_cluster_version_in(spec: &PodSpec) -> Option<String> {
+    let mut variables = member_in(spec)?.env.iter().flatten();
+    variables.find(|variable| variable.name == flags::MAX_CLUSTER_VERSION)?.value.clone()
+}
+
 pub(crate) fn pod_spec(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> PodSpec {
     let pull_secret = |name: &String| LocalObjectReference { name: name.clone() };
     let pods = &cluster.pods;

@@ -109,7 +109,7 @@ impl RebuildAttempt<'_> {
     /// Returns the reason, if any, why the recovery may not stop any member yet.
     fn obstacle(&self) -> Next {
         let Pass { cluster, view, .. } = self.pass;
-        let mut problems: Vec<String> = version_problem(cluster, None).into_iter().collect();
+        let mut problems = Vec::new();
         if cluster.paused {
             problems.push("the cluster's spec.paused is true; set it to false".to_owned());
         }

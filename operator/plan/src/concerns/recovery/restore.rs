@@ -45,14 +45,10 @@ pub(crate) fn restored_data(cluster: &ValidatedCluster, observed: &Observation) 
     Some(RestoredData { possible_loss, ..download.as_restored(planned.source) })
 }
 
-/// The lowest cluster version at which a member can restore a backup.
-const RESTORE_VERSION_MIN: (u16, u16) = (0, 3);
-
-/// Returns an error message if `spec.maxClusterVersion` is too low for a restore. `source` is the cluster version of
-/// the data to restore, if it is known.
+/// Returns an error message if `spec.maxClusterVersion` is below `source`, the cluster version of the data to restore.
 pub(super) fn version_problem(cluster: &ValidatedCluster, source: Option<&str>) -> Option<String> {
     let held = parse_cluster_version(cluster.max_cluster_version.as_deref()?)?;
-    let needed @ (major, minor) = source.and_then(parse_cluster_version).unwrap_or_default().max(RESTORE_VERSION_MIN);
+    let needed @ (major, minor) = parse_cluster_version(source?)?;
     (held < needed).then(|| {
         format!(
             "restoring needs cluster version {major}.{minor}; raise spec.maxClusterVersion (or the annotation {}) to \"{major}.{minor}\"",
@@ -67,9 +63,6 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     let failed = |why| Some(Decision::Blocked(Blocked::RestoreFailed { why }));
     let inventory = pass.view.observed.inventory.as_ref()?;
     let Some(source) = pass.cluster.seed_source() else { return delete_tasks(inventory, |_| true) };
-    if let Some(problem) = version_problem(pass.cluster, None) {
-        return failed(problem);
-    }
     let task = VolumeTask::new(pass, source.clone(), Some(volume.record.clone()), &volume.uid);
     let restoring = |state: &str| {
         Some(Decision::Wait(Waiting::Recovering { what: format!("restoring from {} ({state})", source.name()) }))

@@ -198,6 +198,7 @@ impl Cluster {
                     scheduled_ms: None,
                     created_ms: now_ms,
                     tls_modes: TlsModes::default(),
+                    max_cluster_version: None,
                     resizable: None,
                 });
                 self.starts.insert(name.to_owned(), now + wait_us);

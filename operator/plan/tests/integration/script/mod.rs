@@ -12,6 +12,7 @@ mod hosts;
 mod recovery;
 mod replica;
 mod restored;
+mod versions;
 mod writes;
 
 use std::fmt::Write as _;
@@ -346,6 +347,7 @@ impl Stage {
             }
             _ => self
                 .change_writes(words)
+                .or_else(|| self.change_versions(words))
                 .or_else(|| self.change_edits(words))
                 .or_else(|| self.change_hosts(words))
                 .or_else(|| self.change_data(words))
@@ -448,6 +450,7 @@ impl Stage {
             scheduled_ms: Some(NOW_MS - 60_000),
             created_ms: NOW_MS - 60_000,
             tls_modes: TlsModes::default(),
+            max_cluster_version: None,
             resizable: None,
         });
     }

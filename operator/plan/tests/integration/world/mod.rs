@@ -94,6 +94,8 @@ pub struct World {
     pub bad_images: BTreeSet<String>,
     /// Images whose pods the API server refuses to create.
     pub refused_images: BTreeSet<String>,
+    /// The image that is of release 0.6. Its members cannot run beside those of any other image.
+    pub old_image: Option<String>,
     /// If true, the leader sends no entries to learners.
     pub learners_starve: bool,
     /// If true, learners receive entries only slightly faster than clients write them.
@@ -165,6 +167,7 @@ impl World {
             raft: Raft { next_id: 0xa1, ..Raft::default() },
             bad_images: BTreeSet::new(),
             refused_images: BTreeSet::new(),
+            old_image: None,
             learners_starve: false,
             learners_crawl: false,
             dead: BTreeSet::new(),
@@ -259,6 +262,10 @@ impl World {
 
     fn is_caught_up(&self, id: MemberId) -> bool {
         self.alive(id).is_some() && self.data(id).is_some_and(|d| d.matched + LAG_ENTRIES_MAX >= self.raft.commit)
+    }
+
+    fn is_old(&self, pod: &Pod) -> bool {
+        self.old_image.as_ref() == Some(&pod.image)
     }
 
     fn quorum_of(members: &[ConfigMember]) -> usize {
@@ -362,6 +369,7 @@ impl World {
                         scheduled_ms: None,
                         created_ms: now_ms,
                         tls_modes: TlsModes::default(),
+                        max_cluster_version: None,
                         resizable: None,
                     });
                 }
@@ -526,6 +534,10 @@ impl World {
         if unproven > 1 {
             self.violate(format!("{unproven} members run a template that does not start"));
         }
+        let pods = || self.records.values().filter_map(|r| r.pod.as_ref()).filter(|pod| pod.ends_ms.is_none());
+        if pods().any(|pod| self.is_old(pod)) && !pods().all(|pod| self.is_old(pod)) {
+            self.violate("a new member runs beside one below the lowest supported version");
+        }
         let serving_matters =
             self.raft.activated && voters > 2 && self.deletion_since_ms.is_none() && self.spec.replicas > 0;
         if serving_matters && self.now_ms >= self.excused_until_ms && !self.has_quorum_of_disks() {
@@ -610,7 +622,7 @@ impl World {
             cluster_id: ClusterId(0xc1),
             member_id: id,
             incarnation: self.sites.as_ref().map_or(1, |sites| sites.incarnation),
-            version: pod.image.clone(),
+            version: if self.is_old(pod) { "0.6.0" } else { "0.8.0" }.to_owned(),
             role,
             term: self.raft.term,
             leader_id: self.raft.leader,
@@ -622,7 +634,7 @@ impl World {
             commit_wait_ms: self.commit_wait_ms().filter(|_| leads).unwrap_or(0),
             pending_entries: 0,
             leader_contact_age_ms: if led { 20 } else { 60_000 },
-            cluster_version: "0.8".to_owned(),
+            cluster_version: if self.is_old(pod) { "0.6" } else { "0.8" }.to_owned(),
             elections: self.raft.term,
             own_term_index: if leads { self.raft.term } else { 0 },
             own_term_committed: leads,

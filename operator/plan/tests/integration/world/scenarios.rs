@@ -68,6 +68,10 @@ fn scale_to_5(w: &mut World) {
 fn new_image(w: &mut World) {
     w.edit(|s| s.image = "quorate:2".to_owned());
 }
+/// Makes the running members those of release 0.6, as if the operator had just been upgraded.
+fn run_old_release(w: &mut World) {
+    w.old_image = Some(w.spec.image.clone());
+}
 fn bad_image(w: &mut World) {
     w.bad_images.insert("quorate:bad".to_owned());
     w.edit(|s| s.image = "quorate:bad".to_owned());
@@ -755,6 +759,35 @@ pub fn all() -> Vec<Scenario> {
             vec![Settle, Do(pause), Do(scale_to_5), Ticks(20), Do(unpause), Settle],
         ),
         scenario("sleep_and_wake", 3, vec![Settle, Do(sleep), Settle, Ticks(20), Do(wake), Settle]),
+        scenario(
+            "old_release_is_upgraded_only_by_a_full_stop",
+            3,
+            vec![
+                Settle,
+                Do(run_old_release),
+                Blocked("UnsupportedVersion"),
+                Do(sleep),
+                Settle,
+                Do(wake),
+                Do(new_image),
+                Settle,
+            ],
+        ),
+        scenario(
+            "old_release_is_woken_and_gets_no_rolling_update",
+            3,
+            vec![
+                Settle,
+                Do(run_old_release),
+                Do(sleep),
+                Settle,
+                Do(wake),
+                Ticks(40),
+                Do(new_image),
+                Ticks(40),
+                Blocked("UnsupportedVersion"),
+            ],
+        ),
         scenario("sleep_and_wake_of_one", 1, vec![Settle, Do(sleep), Settle, Do(wake_1), Settle]),
         scenario("sleep_and_wake_larger", 3, vec![Settle, Do(sleep), Settle, Do(wake_5), Settle]),
         scenario("sleep_and_wake_smaller", 3, vec![Settle, Do(sleep), Settle, Do(wake_1), Settle]),
