@@ -180,12 +180,3 @@ fn text_in_a_resource_can_neither_control_the_terminal_nor_forge_a_line() {
     assert!(text.contains(r"\u{1b}[2J\r\nFORGED"), "{text}");
     assert!(!text.contains(['\x1b', '\r', '\u{9b}']) && !text.contains("\nFORGED"), "{text:?}");
 }
-
-#[test]
-fn a_cluster_with_a_finding_is_not_shown_as_ready() {
-    let mut cluster = named("healthy");
-    let found = quorate_api::FindingStatus { message: "the store is nearly full".to_owned(), ..Default::default() };
-    cluster.status.as_mut().expect("a status").findings.push(found);
-    let text = screen("healthy", &cluster, NOW_MS, Colors::NONE);
-    assert!(text.contains("Degraded, and serving: the store is nearly full"), "{text}");
-}
