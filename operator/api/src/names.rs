@@ -82,11 +82,14 @@ pub const ANNOTATION_TARGET: &str = "quorate.dev/target";
 /// On the shared Services and the NetworkPolicy: the hash of what the operator applied.
 pub const ANNOTATION_OBJECTS_HASH: &str = "quorate.dev/objects-hash";
 
-/// On the peer Service and the NetworkPolicy: the version of the defaults under which the cluster was created. Unset
-/// fields keep those defaults, so that upgrading the operator changes no cluster.
+/// On the peer Service, the NetworkPolicy and claims: the version of the defaults under which the cluster was created.
+/// Unset fields keep those defaults, so that upgrading the operator changes no cluster.
 pub const ANNOTATION_DEFAULTS: &str = "quorate.dev/defaults";
 /// On the peer Service: the image of the operator that created the cluster. Members run it unless `spec.image` is set.
 pub const ANNOTATION_IMAGE: &str = "quorate.dev/founding-image";
+/// On claims: the image that the member last ran. A ConsistentCluster without `spec.image` that adopts the claim keeps
+/// this image.
+pub const ANNOTATION_MEMBER_IMAGE: &str = "quorate.dev/member-image";
 /// Set this annotation on a ConsistentCluster to rotate the CA. The value is the SHA-256 hash of the CA to replace, as
 /// shown in the annotation `quorate.dev/issuer` of the cluster's Secrets.
 pub const ANNOTATION_ROTATE_CA: &str = "quorate.dev/rotate-authority";
@@ -100,7 +103,8 @@ pub const ANNOTATION_FAILOVER: &str = "quorate.dev/failover";
 /// To discard a replica cluster's data and copy its source again, set this annotation on the ConsistentCluster to the
 /// value of `status.replica.reseedToken`.
 pub const ANNOTATION_RESEED: &str = "quorate.dev/reseed";
-/// On a ConsistentCluster: an alternative to `spec.maxClusterVersion`.
+/// On a ConsistentCluster: an alternative to `spec.maxClusterVersion`. On claims: the value with which the member last
+/// ran.
 pub const ANNOTATION_MAX_CLUSTER_VERSION: &str = "quorate.dev/max-cluster-version";
 
 /// On StatefulSets: holds the deletion until the member has left the cluster.

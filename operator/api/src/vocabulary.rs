@@ -206,7 +206,7 @@ vocabulary! {
         UnsupportedVersion [Ready, Progressing, Stalled],
         /// Volumes exist without members, and bootstrapping a new cluster would hide their data.
         BootstrapRefused [Ready, Progressing, Stalled],
-        /// It is not clear which retained volumes to adopt.
+        /// It is not clear which retained volumes to adopt, or with which image or hold.
         AdoptionAmbiguous [Ready, Progressing, Stalled],
         /// A recovery has no usable volume or backup to rebuild the cluster from, or a setting or quota prevents the
         /// recovery.
@@ -456,7 +456,7 @@ vocabulary! {
         TransactionsInDoubt [Warning],
         /// `ParticipantsReady` became False.
         ParticipantsNotReady [Warning],
-        /// It is not clear which retained volumes to adopt.
+        /// It is not clear which retained volumes to adopt, or with which image or hold.
         AdoptionAmbiguous [Warning],
         /// An earlier cluster left its CA but no volumes, so the new cluster is empty.
         NoVolumesRetained [Warning],

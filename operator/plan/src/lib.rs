@@ -139,8 +139,8 @@ pub use model::{host, intent, observation, replica, report, step};
 pub mod recovery {
     pub use crate::concerns::recovery::adoption::is_identity_settled;
     pub use crate::model::inventory::{
-        ClaimProvenance, CopyContents, FoundClaim, FoundPod, FoundRecord, FoundShared, FoundTask, NamespaceInventory,
-        ObjectGroup, ObjectOwner, SeedAdmission, VolumeTaskState,
+        ClaimAnnotations, ClaimProvenance, CopyContents, FoundClaim, FoundPod, FoundRecord, FoundShared, FoundTask,
+        NamespaceInventory, ObjectGroup, ObjectOwner, SeedAdmission, VolumeTaskState,
     };
     pub use crate::model::step::recovery::{RecoveryStep, VolumeTask};
 }

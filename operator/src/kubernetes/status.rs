@@ -115,6 +115,7 @@ impl Publisher {
             self.count_as_rolled_out(identity, renamed).await;
         }
         self.mark_original_claims(identity, pass).await;
+        self.update_claims(identity, pass).await;
         let version = self.write_status(cluster, identity, pass).await?;
         self.write_recoveries(identity, pass).await.map(|()| version)
     }
@@ -134,6 +135,18 @@ impl Publisher {
                 json!({"metadata": {"uid": volume.uid, "annotations": {names::ANNOTATION_CLAIM_UID: volume.uid}}});
             if let Err(error) = timed(api.patch(&volume.name, &patch_params(MANAGER), &Patch::Merge(&mark))).await {
                 tracing::warn!(volume = volume.name, "cannot annotate the claim: {error}");
+            }
+        }
+    }
+
+    /// Records the image, the hold and the defaults on the claims, for a resource that adopts them later.
+    async fn update_claims(&self, identity: &ClusterIdentity, pass: &PassResult) {
+        let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &identity.namespace);
+        for (volume, annotations) in &pass.plan.report.claim_updates {
+            let annotations = objects::claim_annotations_patch(annotations);
+            let update = json!({"metadata": {"uid": volume.uid, "annotations": annotations}});
+            if let Err(error) = timed(api.patch(&volume.name, &patch_params(MANAGER), &Patch::Merge(&update))).await {
+                tracing::warn!(volume = volume.name, "cannot record the member's image on the claim: {error}");
             }
         }
     }
@@ -352,14 +365,15 @@ fn slices(
     objects::leader_slices(identity, None)
 }
 
-/// Returns whether the leader Service and the status of recoveries are up to date.
+/// Returns whether the leader Service, the status of recoveries and the annotations of claims are up to date.
 pub(super) fn is_published(cache: &Cache, intent: &Intent, pass: &PassResult) -> bool {
     let identity = intent.identity();
     let now = cache.leader_slices(identity);
     let leader = leads_to(&pass.status, &now).and_then(|record| cache.endpoint(identity, &record));
     let wanted = slices(identity, &pass.status, leader.as_ref(), &now);
     let leads_there = wanted.iter().all(|slice| objects::is_up_to_date(&now, slice));
-    (leads_there || !pass.seen.has_leader_service) && pass.plan.report.recoveries.is_empty()
+    let report = &pass.plan.report;
+    (leads_there || !pass.seen.has_leader_service) && report.recoveries.is_empty() && report.claim_updates.is_empty()
 }
 
 #[cfg(test)]

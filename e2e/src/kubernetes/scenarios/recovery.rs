@@ -11,6 +11,9 @@ use super::common::{beside, claims, edit, kill_operator, object, ready_reason, u
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, text};
 use crate::poll;
 
+const MEMBER_IMAGE: &str = "quorate.dev/member-image";
+const DEFAULTS: &str = "quorate.dev/defaults";
+
 struct Drill<'a> {
     cluster: &'a Cluster,
     name: &'static str,
@@ -193,7 +196,8 @@ pub async fn operator_killed(cluster: &Cluster) -> Result<String> {
 }
 
 /// The ConsistentCluster is deleted and applied again twice: first with `--cascade=orphan` and
-/// `onClusterDelete: Delete`, and then with a normal deletion and `onClusterDelete: Retain`.
+/// `onClusterDelete: Delete`, and then with a normal deletion and `onClusterDelete: Retain`. The second time, the
+/// members keep an image and defaults that a new cluster would not get.
 pub async fn reapplied(cluster: &Cluster) -> Result<String> {
     let drill = Drill::start(cluster, "reapplied").await?;
     let everything = "statefulsets,pods,pvc,services,secrets";
@@ -208,15 +212,41 @@ pub async fn reapplied(cluster: &Cluster) -> Result<String> {
         "a Kubernetes object was recreated when the cluster was orphaned and then adopted"
     );
 
+    poll::until("the claims to record the image and the defaults", LIMIT, POLL, async || {
+        for claim in drill.objects("pvc").await? {
+            let annotations = &claim["metadata"]["annotations"];
+            ensure!(annotations[MEMBER_IMAGE].is_string() && annotations[DEFAULTS].is_string(), "{annotations}");
+        }
+        Ok(())
+    })
+    .await?;
     drill.delete_resource("background").await?;
+    // Make the claims those of an earlier operator. The image only gets another name, so that the nodes have it.
+    let claims = drill.objects("pvc").await?;
+    let recorded = claims.first().and_then(|claim| claim["metadata"]["annotations"][MEMBER_IMAGE].as_str());
+    let image = with_registry(recorded.context("no claim that records an image was retained")?);
+    let earlier = [format!("{MEMBER_IMAGE}={image}"), format!("{DEFAULTS}=5")];
+    cluster.mine(&["annotate", "pvc", "-l", &drill.selector, "--overwrite", &earlier[0], &earlier[1]]).await?;
     let since = Instant::now();
     cluster.apply(&drill.manifest).await?;
     let remark = drill.time_to_service(since).await?;
+    for set in drill.objects("statefulsets").await? {
+        let found = text(&set, "/spec/template/spec/containers/0/image");
+        ensure!(found == image, "a member has the image {found} instead of {image}, which its claim records");
+    }
+    let peer = cluster.mine(&["get", "service", &format!("{}-peer", drill.name), "-o", "json"]).await?;
+    let annotations = serde_json::from_str::<Value>(&peer)?["metadata"]["annotations"].take();
+    ensure!(annotations[DEFAULTS] == "5", "the cluster did not keep the defaults of its claims: {annotations}");
     ensure!(
         (drill.uids("pvc").await?, drill.status("clusterID").await?) == (volumes, id),
         "the members did not resume from their retained volumes"
     );
     drill.finish(remark).await
+}
+
+/// Returns the same image with the default registry in its name, unless the name already has a path.
+fn with_registry(image: &str) -> String {
+    if image.contains('/') { image.to_owned() } else { format!("docker.io/library/{image}") }
 }
 
 /// Creates objects as backup tools do: without UIDs, owners, status and allocated addresses.

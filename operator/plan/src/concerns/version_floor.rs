@@ -13,6 +13,7 @@ use super::records::start_stopped;
 use super::recovery::rebuild::rebuild;
 use super::rollout::roll;
 use super::scale_to_zero::scale_to_zero;
+use super::shared_objects::shared_objects;
 use crate::model::intent::HeldEdit;
 use crate::model::member::{MemberRecord, Pod, Running};
 use crate::model::member_report::MemberReport;
@@ -27,7 +28,7 @@ const START_MS_MAX: u64 = 60_000;
 /// Makes every decision for a cluster below the floor. Returns `None` for any other cluster.
 pub(crate) fn manage_below_floor(pass: &mut Pass<'_>) -> Next {
     let cause = why_below_floor(&pass.view)?;
-    let mut decision = rebuild(pass).or_else(|| scale_to_zero(pass));
+    let mut decision = finish_adoption(pass).or_else(|| rebuild(pass)).or_else(|| scale_to_zero(pass));
     if decision.is_none() && spec_has_earlier_release(pass) {
         decision = start_stopped(pass);
         if !matches!(cause, BelowFloor::Release { .. }) {
@@ -70,6 +71,12 @@ fn why_below_floor(view: &ClusterView<'_>) -> Option<BelowFloor> {
     // Only a confirmed leader is known to have applied the agreed version. A new cluster has none yet.
     let agreed = major_and_minor(&leader?.cluster_version)?;
     (agreed > ClusterVersion::default() && agreed < ClusterVersion::FLOOR).then_some(BelowFloor::Agreed(agreed))
+}
+
+/// Adds the finalizer and takes over the Services for a resource that has adopted running members.
+fn finish_adoption(pass: &mut Pass<'_>) -> Next {
+    let inventory = pass.view.observed.inventory.as_ref()?;
+    if inventory.owns_peer_service(&pass.cluster.identity.lineage) { None } else { shared_objects(pass) }
 }
 
 /// Whether a running member shows that the image of the spec is of an earlier release, which accepts old peers.

@@ -121,7 +121,9 @@ fn blocked_note(before: &ConsistentClusterStatus, pass: &EventInput<'_>) -> Opti
             EventReason::UpgradePaused
         }
         Blocked::ApprovalNeeded { .. } => EventReason::ApprovalNeeded,
-        Blocked::AdoptionAmbiguous { .. } => EventReason::AdoptionAmbiguous,
+        Blocked::AdoptionAmbiguous { .. } | Blocked::AdoptionNeedsImage { .. } | Blocked::AdoptionNeedsHold { .. } => {
+            EventReason::AdoptionAmbiguous
+        }
         Blocked::RecoveryBlocked { .. } => EventReason::RecoveryBlocked,
         Blocked::RecoveryUnapproved { .. } => EventReason::RecoveryUnapproved,
         Blocked::RestoreFailed { .. } => EventReason::RestoreFailed,

@@ -51,6 +51,11 @@ impl Defaults {
         }
     }
 
+    /// Returns the number for claims, on which a missing annotation means that the version is unknown.
+    pub fn explicit_number(self) -> &'static str {
+        self.number().unwrap_or("1")
+    }
+
     /// Parses the annotation. An unknown number was written by a newer operator, so it maps to the newest known
     /// version.
     pub fn parse(text: Option<&str>) -> Defaults {

@@ -1,10 +1,13 @@
 //! Describes all objects that are labeled with a cluster's name, including those of deleted ConsistentClusters with
 //! that name and those of earlier incarnations.
 
+use std::collections::BTreeSet;
+
 use quorate_api::{ConsistentRecovery, RestoredData, units};
 use serde::{Deserialize, Deserializer};
 
 use super::backup::{BackupOutput, BackupProblem};
+use super::defaults::Defaults;
 use super::member::{Deletion, RecordRef, Termination, Volume};
 
 /// The objects in the namespace that carry the cluster's name. Each list is sorted by name, except `requests`, which is
@@ -80,6 +83,16 @@ pub struct FoundClaim {
     pub volume: Volume,
     pub group: ObjectGroup,
     pub provenance: ClaimProvenance,
+    pub annotations: ClaimAnnotations,
+}
+
+/// What a claim records about how its member last ran. Claims outlive all other objects that have this information.
+/// Operators before 0.8 recorded none of it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ClaimAnnotations {
+    pub defaults: Option<Defaults>,
+    pub image: Option<String>,
+    pub max_cluster_version: Option<String>,
 }
 
 /// Whether a claim is the original or a copy, according to `names::ANNOTATION_CLAIM_UID`.
@@ -219,10 +232,31 @@ pub(crate) fn parse_id(text: &str) -> Option<u64> {
     u64::from_str_radix(text, 16).ok().filter(|id| *id != 0)
 }
 
+/// Returns the distinct images that the claims record.
+pub(crate) fn recorded_images<'a>(claims: &[&'a ClaimAnnotations]) -> BTreeSet<&'a String> {
+    claims.iter().filter_map(|claim| claim.image.as_ref()).collect()
+}
+
 impl NamespaceInventory {
     /// Whether the StatefulSet that the claim was assigned to still exists. A restored StatefulSet has another UID.
     pub(crate) fn is_in_use(&self, claim: &FoundClaim) -> bool {
         self.records.iter().any(|found| found.record.uid == claim.volume.record_uid)
+    }
+
+    /// Whether the current resource owns a peer Service of this lineage, which then records the image and the defaults.
+    pub(crate) fn owns_peer_service(&self, lineage: &str) -> bool {
+        let mut owned = self.shared.iter().filter(|found| found.owner == ObjectOwner::Current);
+        owned.any(|found| found.is_service && found.group.lineage == lineage)
+    }
+
+    /// Returns the annotations of the lineage's claims, from the newest incarnation that has any.
+    pub(crate) fn claim_annotations(&self, lineage: &str) -> Vec<&ClaimAnnotations> {
+        let annotated = || {
+            self.surviving_claims()
+                .filter(|claim| claim.group.lineage == lineage && claim.annotations != ClaimAnnotations::default())
+        };
+        let newest = annotated().map(|claim| claim.group.incarnation).max();
+        annotated().filter(|claim| Some(claim.group.incarnation) == newest).map(|claim| &claim.annotations).collect()
     }
 
     /// Claims that may hold data and can still be mounted.

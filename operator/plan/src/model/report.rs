@@ -8,7 +8,8 @@ use quorate_api::{ConditionReason, RecoveryStatus, names};
 use quorate_member::sizing::ClusterVersion;
 
 use super::intent::HeldEdit;
-use super::member::MemberId;
+use super::inventory::ClaimAnnotations;
+use super::member::{MemberId, VolumeRef};
 use super::step::{Step, StepName};
 
 /// The result of one planning pass.
@@ -120,6 +121,8 @@ pub struct Report {
     pub notes: Vec<String>,
     /// The new status of each ConsistentRecovery whose status changes, by name.
     pub recoveries: BTreeMap<String, RecoveryStatus>,
+    /// The new annotations of each claim whose annotations change.
+    pub claim_updates: Vec<(VolumeRef, ClaimAnnotations)>,
 }
 
 /// Why no step can be taken now. Each of these normally resolves without manual intervention.
@@ -376,6 +379,10 @@ pub enum Blocked {
     /// Several earlier clusters with this name left volumes behind, or the cluster that was selected for adoption left
     /// no volumes.
     AdoptionAmbiguous { choices: Vec<String> },
+    /// The retained volumes record different images, and the spec names none.
+    AdoptionNeedsImage { images: Vec<String> },
+    /// The retained volumes record a hold on the cluster version, and the spec has none.
+    AdoptionNeedsHold { hold: String },
     /// A recovery cannot be planned, for the given reason.
     RecoveryBlocked { why: String },
     /// A recovery plan may lose writes, and waits for the user's approval.
@@ -447,7 +454,9 @@ impl Blocked {
             Blocked::ApprovalNeeded { .. } => ConditionReason::WaitingForApproval,
             Blocked::MemberFenced { .. } => ConditionReason::MemberFenced,
             Blocked::RequestRefused { .. } => ConditionReason::RequestRefused,
-            Blocked::AdoptionAmbiguous { .. } => ConditionReason::AdoptionAmbiguous,
+            Blocked::AdoptionAmbiguous { .. }
+            | Blocked::AdoptionNeedsImage { .. }
+            | Blocked::AdoptionNeedsHold { .. } => ConditionReason::AdoptionAmbiguous,
             Blocked::RecoveryBlocked { .. } => ConditionReason::RecoveryBlocked,
             Blocked::RecoveryUnapproved { .. } => ConditionReason::RecoveryUnapproved,
             Blocked::RestoreFailed { .. } => ConditionReason::RestoreFailed,
@@ -537,6 +546,16 @@ impl fmt::Display for Blocked {
                 "cannot decide which retained volumes to adopt. Set the annotation {} to one of: {}",
                 names::ANNOTATION_ADOPT,
                 choices.join("; ")
+            ),
+            Blocked::AdoptionNeedsImage { images } => write!(
+                f,
+                "the members of the retained volumes last ran different images: {}. Set spec.image to the one that all should run",
+                images.join(", ")
+            ),
+            Blocked::AdoptionNeedsHold { hold } => write!(
+                f,
+                "the members of the retained volumes were held at cluster version {hold}, and would raise it permanently without \
+                 that hold. Set spec.maxClusterVersion to \"{hold}\"; you can remove it once the cluster is Ready"
             ),
             Blocked::RecoveryBlocked { why } => write!(f, "cannot recover: {why}"),
             Blocked::RecoveryUnapproved { claim, loss } => {

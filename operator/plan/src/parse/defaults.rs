@@ -1,12 +1,24 @@
 //! Completes the validated spec (the intent) with the values that depend on the observed state of the cluster.
 
 use quorate_api::spec::DEFAULT_IMAGE;
-use quorate_api::{ChangePolicy, EndpointServices};
+use quorate_api::{ChangePolicy, DataOrigin, EndpointServices};
 
 use crate::model::defaults::Defaults;
-use crate::model::intent::{CertificateSource, Intent, StorageIntent, ValidatedCluster};
+use crate::model::intent::{CertificateSource, ClusterIdentity, Intent, StorageIntent, ValidatedCluster};
+use crate::model::inventory::{ClaimAnnotations, recorded_images};
 use crate::model::member::TlsModes;
 use crate::model::observation::Observation;
+
+/// Returns the annotations of the claims while they take precedence over the peer Service. They do until the resource
+/// has its own Service, and during the adoption of copies, which can appear after the Service of a new cluster.
+fn adopted_annotations<'a>(identity: &ClusterIdentity, observed: &'a Observation) -> Vec<&'a ClaimAnnotations> {
+    match &observed.inventory {
+        Some(inventory) if identity.origin == DataOrigin::Copies || !inventory.owns_peer_service(&identity.lineage) => {
+            inventory.claim_annotations(&identity.lineage)
+        }
+        Some(_) | None => Vec::new(),
+    }
+}
 
 impl Intent {
     /// Fills in unset fields, and chooses TLS modes that are compatible with all running members. Calling this function
@@ -37,7 +49,7 @@ impl StorageIntent {
 impl ValidatedCluster {
     #[must_use]
     pub fn with_defaults(mut self, observed: &Observation) -> ValidatedCluster {
-        self.defaults = Defaults::of(observed);
+        self.defaults = Defaults::of(&self.identity, observed);
         self.fill_image(observed);
         self.storage.fit_new_volumes(observed, &self.identity.lineage);
         self.tls.apply_defaults(self.defaults, observed);
@@ -60,31 +72,36 @@ impl ValidatedCluster {
         self.tls.client.extra_names.extend(hosts);
     }
 
-    /// Chooses the members' image if the spec has none. The first choice is the image that was recorded at bootstrap,
-    /// and the second is the image of the oldest pod. An operator upgrade therefore never changes a cluster's image.
+    /// Chooses the members' image if the spec has none. In order, the choices are the image on which adopted claims
+    /// agree, the image that was recorded at bootstrap, and the image of the oldest pod. Neither an operator upgrade
+    /// nor a re-created resource therefore changes a cluster's image.
     fn fill_image(&mut self, observed: &Observation) {
         let objects = &observed.objects;
         let own = Some(&objects.operator_image).filter(|image| !image.is_empty());
         let oldest = observed.records.iter().filter_map(|record| record.pod.as_ref()).min_by_key(|pod| pod.created_ms);
         let runs = oldest.map(|pod| &pod.image).filter(|image| !image.is_empty());
-        let is_new = observed.records.is_empty() && objects.applied_hash.is_none();
+        let recorded = recorded_images(&adopted_annotations(&self.identity, observed));
+        let adopted = recorded.first().copied().filter(|_| recorded.len() == 1);
+        let is_new = observed.records.is_empty() && objects.applied_hash.is_none() && recorded.is_empty();
         let founding = objects.founding_image.as_ref().or_else(|| own.filter(|_| is_new));
         if self.is_image_open {
-            let image = founding.or(runs).or(own).cloned();
+            let image = adopted.or(founding).or(runs).or(own).cloned();
             self.image = image.unwrap_or_else(|| DEFAULT_IMAGE.to_owned());
             // Record the chosen image, so that later reconcile passes keep it.
             self.founding_image = Some(self.image.clone());
         } else {
-            self.founding_image = founding.cloned();
+            self.founding_image = founding.or(adopted).cloned();
         }
     }
 }
 
 impl Defaults {
-    /// Returns the version of the defaults with which the cluster was bootstrapped. If the Service that records this
-    /// version was deleted, infers the version from the members' TLS modes.
-    pub(crate) fn of(observed: &Observation) -> Defaults {
-        if let Some(defaults) = observed.objects.defaults {
+    /// Returns the version of the defaults with which the cluster was bootstrapped. Among claims that disagree, the
+    /// highest version counts, so that TLS is never turned off. If no object records the version, infers it from the
+    /// members' TLS modes.
+    pub(crate) fn of(identity: &ClusterIdentity, observed: &Observation) -> Defaults {
+        let adopted = adopted_annotations(identity, observed).iter().filter_map(|claim| claim.defaults).max();
+        if let Some(defaults) = adopted.or(observed.objects.defaults) {
             return defaults;
         }
         let plain = observed.records.iter().all(|record| record.tls_modes == TlsModes::default());

@@ -22,6 +22,7 @@ use crate::concerns::growth::{grow, needs_voter};
 use crate::concerns::manual_requests::{fence_asked, report_fenced, restart_asked, transfer_asked};
 use crate::concerns::records::{record_ids, remember, restore_records, start_stopped};
 use crate::concerns::recovery::adoption::adopt;
+use crate::concerns::recovery::claim_annotations::claim_updates;
 use crate::concerns::recovery::rebuild::rebuild;
 use crate::concerns::recovery::requests::report_committed;
 use crate::concerns::recovery::restore::{delete_superseded, finish_restore};
@@ -57,7 +58,8 @@ pub fn plan(intent: &Intent, observed: &Observation, now_ms: u64, seed: u64) -> 
         Intent::Delete(policy) => plan_deletion(policy, observed, now_ms),
         Intent::Refused(refused) => {
             let next = Decision::Blocked(Blocked::InvalidSpec { problems: refused.problems.clone() });
-            Plan { next, upcoming: Vec::new(), report: Report::default() }
+            let claim_updates = claim_updates(&refused.identity, None, &ClusterView::new(observed));
+            Plan { next, upcoming: Vec::new(), report: Report { claim_updates, ..Report::default() } }
         }
         Intent::Run(cluster) => plan_run(cluster, observed, now_ms, seed),
     }
@@ -85,6 +87,7 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
     pass.report.failover_token = leader.and_then(|leader| failover_token(&pass, leader));
     pass.report.reseed_token = leader.and_then(|leader| reseed_token(&pass, leader));
     pass.report.awaits_handover_at = leader.filter(|leader| awaits_handover(&pass, *leader)).map(|leader| leader.id());
+    pass.report.claim_updates = claim_updates(&cluster.identity, Some(cluster), &pass.view);
     note_transactions(&mut pass);
     pass.report.is_settled = decided == Decision::Steady;
     let due = hold_if_paused(cluster, holds::hold_step(&pass, decided));

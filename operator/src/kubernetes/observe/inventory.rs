@@ -6,10 +6,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 use quorate_api::names;
 use quorate_plan::recovery::{
-    ClaimProvenance, FoundClaim, FoundPod, FoundRecord, FoundShared, NamespaceInventory, ObjectGroup, ObjectOwner,
-    SeedAdmission,
+    ClaimAnnotations, ClaimProvenance, FoundClaim, FoundPod, FoundRecord, FoundShared, NamespaceInventory, ObjectGroup,
+    ObjectOwner, SeedAdmission,
 };
-use quorate_plan::{ClusterIdentity, RecordRef};
+use quorate_plan::{ClusterIdentity, Defaults, RecordRef};
 
 use super::{Objects, annotation, deletion, is_controlled_by, millis, termination, volume, volume_task};
 
@@ -98,5 +98,38 @@ fn claim(claim: &PersistentVolumeClaim) -> Option<FoundClaim> {
         None if has_source => ClaimProvenance::Unknown,
         None => ClaimProvenance::Blank,
     };
-    Some(FoundClaim { volume, group: group(&claim.metadata)?, provenance })
+    let annotations = claim_annotations(&claim.metadata);
+    Some(FoundClaim { volume, group: group(&claim.metadata)?, provenance, annotations })
+}
+
+fn claim_annotations(meta: &ObjectMeta) -> ClaimAnnotations {
+    ClaimAnnotations {
+        defaults: annotation(meta, names::ANNOTATION_DEFAULTS).map(|number| Defaults::parse(Some(number))),
+        image: annotation(meta, names::ANNOTATION_MEMBER_IMAGE).map(str::to_owned),
+        max_cluster_version: annotation(meta, names::ANNOTATION_MAX_CLUSTER_VERSION).map(str::to_owned),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::kubernetes::render::objects::claim_annotations_patch;
+
+    #[test]
+    fn claim_annotations_are_read_as_they_were_written() {
+        let first = ClaimAnnotations { defaults: Some(Defaults::V1), ..ClaimAnnotations::default() };
+        let held = ClaimAnnotations {
+            defaults: Some(Defaults::V4),
+            image: Some("quorate:0.8.0".to_owned()),
+            max_cluster_version: Some("0.7".to_owned()),
+        };
+        for written in [ClaimAnnotations::default(), first, held] {
+            let mut patch = claim_annotations_patch(&written);
+            patch.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+            let meta = serde_json::from_value(json!({"annotations": patch})).unwrap();
+            assert_eq!(claim_annotations(&meta), written);
+        }
+    }
 }

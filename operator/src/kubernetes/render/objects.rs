@@ -16,9 +16,11 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use quorate_api::{ClientService, TlsMode, names};
-use quorate_plan::{ClusterIdentity, StartAs, TlsModes, ValidatedCluster};
+use quorate_plan::recovery::ClaimAnnotations;
+use quorate_plan::{ClusterIdentity, Defaults, StartAs, TlsModes, ValidatedCluster};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use super::placement::Predecessor;
 use super::pod;
@@ -258,6 +260,15 @@ pub fn claim(cluster: &ValidatedCluster, record: &str, record_uid: &str) -> Pers
         }),
         ..PersistentVolumeClaim::default()
     }
+}
+
+/// Renders the annotations for a merge patch of a claim, in which a null value removes its annotation.
+pub(crate) fn claim_annotations_patch(annotations: &ClaimAnnotations) -> Value {
+    json!({
+        names::ANNOTATION_DEFAULTS: annotations.defaults.map(Defaults::explicit_number),
+        names::ANNOTATION_MEMBER_IMAGE: annotations.image,
+        names::ANNOTATION_MAX_CLUSTER_VERSION: annotations.max_cluster_version,
+    })
 }
 
 /// Renders the Services that all members share, annotated with the hash of their inputs. The Service type is omitted

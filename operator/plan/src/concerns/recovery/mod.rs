@@ -13,6 +13,7 @@
 
 pub(crate) mod adoption;
 mod choice;
+pub(crate) mod claim_annotations;
 mod provenance;
 pub(crate) mod rebuild;
 pub(crate) mod requests;

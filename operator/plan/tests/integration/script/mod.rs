@@ -73,6 +73,8 @@ pub fn run(text: &str) -> String {
                 let found = stage.next_status().findings.into_iter().map(|found| found.message);
                 short(&format!("[{}]\n", found.collect::<Vec<_>>().join(", ")))
             }
+            ["update-claims"] => stage.update_claims(),
+            ["chosen-image"] => stage.chosen_image(),
             ["run"] => stage.run_steps(),
             ["requests"] => stage.recovery_messages(),
             ["store-status"] => stage.store_status(),

@@ -6,10 +6,12 @@ use std::fmt::Write as _;
 use quorate_api::{BackupLocation, ClusterBootstrap, ConsistentRecovery, ConsistentRecoverySpec, names};
 use quorate_plan::backup::BackupOutput;
 use quorate_plan::recovery::{
-    ClaimProvenance, FoundClaim, FoundPod, FoundRecord, FoundShared, FoundTask, NamespaceInventory, ObjectGroup,
-    ObjectOwner, RecoveryStep, SeedAdmission, VolumeTaskState,
+    ClaimAnnotations, ClaimProvenance, FoundClaim, FoundPod, FoundRecord, FoundShared, FoundTask, NamespaceInventory,
+    ObjectGroup, ObjectOwner, RecoveryStep, SeedAdmission, VolumeTaskState,
 };
-use quorate_plan::{ClusterId, Decision, ObjectStep, RecordFor, RecordRef, Running, StartAs, Step, Termination, plan};
+use quorate_plan::{
+    ClusterId, Decision, Intent, ObjectStep, RecordFor, RecordRef, Running, StartAs, Step, Termination, plan,
+};
 use serde_json::json;
 
 use super::{NOW_MS, Stage, decision, full, short, value};
@@ -29,7 +31,7 @@ fn group(text: &str) -> ObjectGroup {
 
 impl Stage {
     /// Returns the object inventory. On first use, it is built from the cluster's current objects.
-    fn inventory(&mut self) -> &mut NamespaceInventory {
+    pub(super) fn inventory(&mut self) -> &mut NamespaceInventory {
         let mut found = NamespaceInventory { seed_admission: SeedAdmission::Admitted, ..NamespaceInventory::default() };
         for r in &self.observed.records {
             let record = RecordRef { name: r.name.clone(), uid: r.uid.clone(), resource_version: "1".to_owned() };
@@ -50,7 +52,12 @@ impl Stage {
                 is_initializing: false,
             }));
         }
-        let claim = |volume| FoundClaim { volume, group: group("c1/1"), provenance: ClaimProvenance::Original };
+        let claim = |volume| FoundClaim {
+            volume,
+            group: group("c1/1"),
+            provenance: ClaimProvenance::Original,
+            annotations: ClaimAnnotations::default(),
+        };
         found.claims.extend(self.observed.volumes.iter().cloned().map(claim));
         self.observed.inventory.get_or_insert(found)
     }
@@ -70,7 +77,8 @@ impl Stage {
                 for member in members {
                     self.volume(&full(member));
                     let volume = self.observed.volumes.pop()?;
-                    self.inventory().claims.push(FoundClaim { volume, group: group(of), provenance });
+                    let annotations = ClaimAnnotations::default();
+                    self.inventory().claims.push(FoundClaim { volume, group: group(of), provenance, annotations });
                 }
             }
             [kind @ ("retained-ca" | "restored-service" | "owned-service"), of] => {
@@ -206,7 +214,13 @@ impl Stage {
 
     fn take(&mut self, step: &ObjectStep) -> Option<()> {
         match step {
-            ObjectStep::ApplyObjects { hash, .. } => self.observed.objects.applied_hash = Some(hash.clone()),
+            ObjectStep::ApplyObjects { hash, policy, .. } => {
+                self.observed.objects.applied_hash = Some(hash.clone());
+                self.observed.objects.policy_hash.clone_from(policy);
+                let Intent::Run(cluster) = self.intent().with_defaults(&self.observed) else { return None };
+                self.observed.objects.defaults = Some(cluster.defaults);
+                self.observed.objects.founding_image = cluster.founding_image;
+            }
             ObjectStep::SetBudget { min_available } => self.observed.objects.budget_min_available = *min_available,
             ObjectStep::CreateMember { name, purpose, .. } => {
                 self.record(name);

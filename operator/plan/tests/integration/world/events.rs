@@ -63,6 +63,8 @@ const WARNINGS: &[(&str, &str)] = &[
     ("replica_fails_over_only_on_request", "NotFollowing FailedOver"),
     ("replica_ignores_a_leftover_failover_request", "NotFollowing Stalled"),
     ("replica_rejoins_after_a_failover", "StepBlocked"),
+    ("old_release_is_upgraded_only_by_a_full_stop", "StepBlocked"),
+    ("old_release_is_woken_and_gets_no_rolling_update", "StepBlocked"),
 ];
 
 #[test]
