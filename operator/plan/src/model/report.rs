@@ -5,7 +5,7 @@ use std::fmt;
 
 use quorate_api::units::{counted, counted_as};
 use quorate_api::{ConditionReason, RecoveryStatus, names};
-use quorate_member::sizing::ClusterVersion;
+use quorate_member::ClusterVersion;
 
 use super::intent::HeldEdit;
 use super::inventory::ClaimAnnotations;
@@ -379,7 +379,7 @@ pub enum Blocked {
     /// Several earlier clusters with this name left volumes behind, or the cluster that was selected for adoption left
     /// no volumes.
     AdoptionAmbiguous { choices: Vec<String> },
-    /// The retained volumes record different images, and the spec names none.
+    /// The retained volumes record no image or different ones, and the spec names none.
     AdoptionNeedsImage { images: Vec<String> },
     /// The retained volumes record a hold on the cluster version, and the spec has none.
     AdoptionNeedsHold { hold: String },
@@ -546,6 +546,10 @@ impl fmt::Display for Blocked {
                 "cannot decide which retained volumes to adopt. Set the annotation {} to one of: {}",
                 names::ANNOTATION_ADOPT,
                 choices.join("; ")
+            ),
+            Blocked::AdoptionNeedsImage { images } if images.is_empty() => f.write_str(
+                "the retained volumes do not record which image their members ran, and a newer one would upgrade them \
+                 permanently. Set spec.image to the image that they ran, or to the one that you want to upgrade to",
             ),
             Blocked::AdoptionNeedsImage { images } => write!(
                 f,

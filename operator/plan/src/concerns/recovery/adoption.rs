@@ -28,7 +28,7 @@ pub(crate) fn adopt(pass: &mut Pass<'_>) -> Next {
     let inventory = pass.view.observed.inventory.as_ref()?;
     let group = pass.cluster.identity.group();
     let decision = settle_identity(pass.cluster, pass.view.observed).or_else(|| {
-        if let Some(blocked) = missing_choice(pass.cluster, inventory) {
+        if let Some(blocked) = missing_choice(pass.cluster, pass.view.observed) {
             return Some(Decision::Blocked(blocked));
         }
         let mut ours = inventory.records.iter().filter(|found| found.group == group && found.deletion == Deletion::No);

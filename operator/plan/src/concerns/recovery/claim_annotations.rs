@@ -6,8 +6,9 @@
 use crate::concerns::health::runs;
 use crate::model::defaults::Defaults;
 use crate::model::intent::{ClusterIdentity, ValidatedCluster};
-use crate::model::inventory::{ClaimAnnotations, NamespaceInventory, ObjectOwner, recorded_images};
+use crate::model::inventory::{ClaimAnnotations, ObjectOwner, recorded_images};
 use crate::model::member::{Deletion, MemberRecord, Running, VolumeRef, volume_ref};
+use crate::model::observation::Observation;
 use crate::model::report::Blocked;
 use crate::parse::is_below_floor;
 use crate::view::ClusterView;
@@ -61,7 +62,8 @@ fn with_image_and_hold(
 }
 
 /// Returns what the spec of a new resource must state before the members resume from their claims.
-pub(super) fn missing_choice(cluster: &ValidatedCluster, inventory: &NamespaceInventory) -> Option<Blocked> {
+pub(super) fn missing_choice(cluster: &ValidatedCluster, observed: &Observation) -> Option<Blocked> {
+    let inventory = observed.inventory.as_ref()?;
     let lineage = &cluster.identity.lineage;
     let mut owned = inventory.records.iter().filter(|found| found.owner == ObjectOwner::Current);
     if inventory.owns_peer_service(lineage) || owned.any(|found| found.group.lineage == *lineage) {
@@ -69,7 +71,11 @@ pub(super) fn missing_choice(cluster: &ValidatedCluster, inventory: &NamespaceIn
     }
     let claims = inventory.claim_annotations(lineage);
     let images = recorded_images(&claims);
-    if cluster.is_image_open && images.len() > 1 {
+    let has_claims = inventory.surviving_claims().any(|claim| claim.group.lineage == *lineage);
+    let has_other_record =
+        observed.objects.founding_image.is_some() || observed.records.iter().any(|record| record.pod.is_some());
+    let is_unknown = has_claims && images.is_empty() && !has_other_record;
+    if cluster.is_image_open && (is_unknown || images.len() > 1) {
         return Some(Blocked::AdoptionNeedsImage { images: images.into_iter().cloned().collect() });
     }
     // A hold below the floor cannot be kept.
