@@ -15,6 +15,8 @@ use tracing_subscriber::EnvFilter;
 
 fn main() -> ExitCode {
     quorate_process::prepare();
+    // The libraries that connect to members and to the API server take their key exchange groups from this provider.
+    let _ = quorate_trust::provider().install_default();
     let command = Cli::parse().command;
     let log = quorate_process::log();
     let code = match run_command(command, &log) {
