@@ -140,13 +140,6 @@ reasons! {
         remedy: "Wait, or start the member if it is not running.",
         page: "operate/troubleshooting.md#a-member-does-not-serve",
     }
-    MemberOlder {
-        rank: Independent,
-        meaning: "A notice that a member was not examined, because it or the cluster is limited to a version below \
-                  0.5.",
-        remedy: "Run `quoratectl status` against that member, or finish the upgrade.",
-        page: "operate/upgrades.md#the-cluster-version",
-    }
     DiskSlow {
         rank: Independent,
         meaning: "A notice that a member's log writes take 100 ms or more.",
@@ -186,12 +179,6 @@ reasons! {
         remedy: "Find what grows with `quoratectl du`. If it is history, compact more often. Otherwise raise the \
                  quota.",
         page: "operate/troubleshooting.md#the-store-is-full",
-    }
-    UpgradeWouldRefuse {
-        rank: Independent,
-        meaning: "Requests that succeed now will be refused once the cluster version has risen.",
-        remedy: "Keep the hold on the cluster version until you have changed the clients or expanded the volume.",
-        page: "operate/upgrades.md#upgrade-the-members",
     }
     QuotaTooLarge {
         rank: Independent,

@@ -33,7 +33,7 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
 pub use fault::ChainFault;
 pub use key_exchange::{prefers_p384, without_p384};
-pub use names::{common_name, former_common_name};
+pub use names::common_name;
 pub use path::Purpose;
 pub use probe::presented_chain;
 pub use review::TrustEffect;

@@ -13,11 +13,6 @@ pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     text(parse(certificate)?.subject().iter_common_name().last()?)
 }
 
-/// The user name in releases before 0.6: the first common name, unless it is a `T61String` or `BMPString`.
-pub fn former_common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    Some(parse(certificate)?.subject().iter_common_name().next()?.as_str().ok()?.to_owned())
-}
-
 /// Decodes an attribute of a subject or issuer. Returns `None` for a type or character that Go refuses.
 pub(crate) fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let value = attribute.attr_value();

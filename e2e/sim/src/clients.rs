@@ -270,8 +270,7 @@ impl World {
         }
     }
 
-    /// Opens a client's session. The cluster refuses the request if its cluster version does not support leases yet, or
-    /// if the store is full.
+    /// Opens a client's session. The cluster refuses the request if the store is full.
     fn open_session(&mut self, client: u64, target: MemberId) -> Result<(), SimViolation> {
         let token = self.token();
         self.ask(target, token, TokenPurpose::Session(client));

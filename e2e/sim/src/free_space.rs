@@ -17,6 +17,8 @@ use crate::world::{World, WorldEvent};
 /// time.
 const KNOWN_US: u64 = 3 * DISK_SPACE_REPORT_EVERY_US;
 
+const FIRST_CHECKS_US: u64 = 100_000;
+
 impl World {
     /// Runs the driver's periodic check of free space and connected peers.
     pub(crate) fn measure(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
@@ -42,7 +44,13 @@ impl World {
         for peer in process.admitted.keys() {
             versions.connected(*peer, ClusterVersion::SUPPORTED);
         }
-        self.at(now + DISK_SPACE_REPORT_EVERY_US, WorldEvent::Measure { member: id, life });
+        // The driver checks more often while clients wait for the cluster version.
+        let pause_us = if process.machine.version() < ClusterVersion::FLOOR {
+            FIRST_CHECKS_US
+        } else {
+            DISK_SPACE_REPORT_EVERY_US
+        };
+        self.at(now + pause_us, WorldEvent::Measure { member: id, life });
         self.input(id, MemberInput::Versions(versions))?;
         self.input(id, MemberInput::BlockedLinks(self.net.noticed_blocks(id, now)))?;
         self.check_lease_expiry(id)

@@ -24,7 +24,7 @@ use quorate_raft::types::{
 use quorate_raft::wire::Msg;
 use quorate_raft::{RoleName, Status};
 use quorate_spec::log::{IdSet, SpecConfig, SpecLog};
-use quorate_spec::state::{OlderReleases, SpecRole, StoredState};
+use quorate_spec::state::{RoundRules, SpecRole, StoredState};
 use quorate_spec::{Id, ReadId, SpecAction, SpecState};
 
 use crate::oracle::SimViolation;
@@ -92,7 +92,7 @@ fn violation(member: MemberId, problem: &str) -> SimViolation {
 impl Refinement {
     pub fn new(bootstrap: &Membership) -> Refinement {
         Refinement {
-            spec: SpecState::new(NEVER_STARTED + 1, spec_config(bootstrap), OlderReleases::default()),
+            spec: SpecState::new(NEVER_STARTED + 1, spec_config(bootstrap), RoundRules::default()),
             processes: BTreeMap::new(),
             read_requests: BTreeMap::new(),
             promised_until: BTreeMap::new(),

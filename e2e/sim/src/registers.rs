@@ -19,7 +19,7 @@ use quorate_register::{
     Ask, Done, DurableCopy, Epoch, EpochRequest, Operation, RegisterRequest, RegisterTransfer, Reply, Tag, Task,
     Unreached, epoch,
 };
-use quorate_state::{Command, Feature, View};
+use quorate_state::{Command, View};
 
 use crate::oracle::{SimViolation, hold};
 use crate::process::TokenPurpose;
@@ -408,7 +408,7 @@ impl World {
         }
         self.register_later(wait, RegisterEvent::PeriodicCheck { member: id, life });
         let config = &status.committed_config.config;
-        if !is_leader || is_handing_over || config.is_joint() || view.require(Feature::Registers).is_err() {
+        if !is_leader || is_handing_over || config.is_joint() {
             return Ok(());
         }
         match newest.following(&config.voters, &[]) {

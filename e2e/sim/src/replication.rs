@@ -10,7 +10,7 @@ use quorate_member::{
     CallError, MemberInput, ReplicationDemand, ReplicationPolicy, ReplicationReport, encode_proposal,
 };
 use quorate_raft::types::{Index, MemberId, Membership, Payload, Token};
-use quorate_state::{ClusterVersion, Command, PendingWrite, Response, StateError};
+use quorate_state::{Command, PendingWrite, Response, StateError};
 
 use crate::lives::TIME_ALLOWED;
 use crate::machine::AppliedCommand;
@@ -81,16 +81,14 @@ impl SimMember {
 }
 
 impl World {
-    /// Proposes a client's write. Once the cluster version allows it, some writes are proposed as pending writes, which
+    /// Proposes a client's write. Some writes are proposed as pending writes, which
     /// can be rolled back.
     pub(crate) fn write(&mut self, target: MemberId, token: Token, command: Command) -> Result<(), SimViolation> {
-        let can_keep =
-            self.process(target).is_some_and(|process| process.machine.version() >= ClusterVersion::SUPPORTED);
         // Only key-value writes can be proposed as pending writes. Lease commands cannot.
         let is_kept =
             matches!(command, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Guarded { .. });
         let command = self.as_system(command);
-        if can_keep && is_kept && token.0.is_multiple_of(PENDING_EVERY) {
+        if is_kept && token.0.is_multiple_of(PENDING_EVERY) {
             return self.write_pending(target, token, command);
         }
         self.request(target, MemberInput::Write { token, payload: encode_proposal(target, token, &command) })

@@ -30,8 +30,8 @@ use quorate_raft::types::{MemberId, Term, Token};
 use quorate_state::request::holds::HoldUpdate;
 use quorate_state::request::validation::WriterTicket;
 use quorate_state::{
-    BeginTransaction, Command, Compare, CompareResult, CompareTarget, Feature, KeyRange, Put, Response, StateError,
-    StateReader, TransactionAnswer, TransactionCommand, Txn, TxnOp, View,
+    BeginTransaction, Command, Compare, CompareResult, CompareTarget, KeyRange, Put, Response, StateError, StateReader,
+    TransactionAnswer, TransactionCommand, Txn, TxnOp, View,
 };
 
 use crate::faults::{self, Faults, Profile};
@@ -372,10 +372,7 @@ impl Federation {
         let opening = Txn { compares, success: (0..ACCOUNTS).map(put).collect(), failure: Vec::new() };
         for cluster in &mut self.clusters {
             let world = &mut cluster.world;
-            // Only the contention workload waits for the cluster version to be raised. Runs with faults do not wait, so
-            // that they also exercise clusters at an older version.
-            let is_too_old = |view: &View| self.workload.is_contended && view.require(Feature::VoteHolds).is_err();
-            while world.newest_view().is_none_or(|view| balance(&view, 0).is_none() || is_too_old(&view)) {
+            while world.newest_view().is_none_or(|view| balance(&view, 0).is_none()) {
                 hold!(world.now < self.now + 60_000_000, "I18 no account was opened; {}", world.describe());
                 if let Some(leader) = world.leader() {
                     world.transact(leader, 0, &Command::Txn(opening.clone()))?;

@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use crate::copy_on_write::CopyOnWrite;
 use crate::log::{SpecConfig, SpecEntry, SpecLog};
 use crate::state::SpecRole::{Candidate, Follower, Leader};
-use crate::state::{LeaderMessages, SpecMember, SpecRole, SpecState, StoredState};
+use crate::state::{LeaderMessages, RoundRules, SpecMember, SpecRole, SpecState, StoredState};
 use crate::{Id, Index, ReadId, Round, Term};
 
 /// The method of the same name defines each action.
@@ -196,7 +196,7 @@ impl SpecState {
             log.last().config.has_quorum(|voter| self.sent.votes.contains(&(term, id, voter))),
             "a quorum has voted",
         )?;
-        let next_round = self.releases.first_round(term);
+        let next_round = self.round_rules.first_round(term);
         let sent = LeaderMessages { leader: id, log, commit, next_round, has_transferred: false };
         self.has_reused_term |= self.sent.leaders.insert(term, sent).is_some();
         self.edit(id).take_role(Leader);
@@ -348,7 +348,7 @@ impl SpecState {
         let (term, sent) = self.leading(id)?;
         require(round >= sent.next_round, "the round is new and above those of earlier terms")?;
         require(
-            self.releases.restart_rounds || round < self.releases.first_round(term + 1),
+            self.round_rules == RoundRules::Reused || round < self.round_rules.first_round(term + 1),
             "it is below later terms",
         )?;
         self.send_as_leader(id).next_round = round + 1;
@@ -356,13 +356,16 @@ impl SpecState {
     }
 
     /// The answer does not wait until the term is durable. The response to a heartbeat of an earlier term names no
-    /// round, so it is no answer, except in 0.3.
+    /// round, so it is no answer, except under [`RoundRules::Reused`].
     fn answer_heartbeat(&mut self, id: Id, term: Term, round: Round, promises: bool) -> Allowed {
-        let (own_term, first) = (self.member(id).memory().term, self.releases.first_round(term));
+        let (own_term, first) = (self.member(id).memory().term, self.round_rules.first_round(term));
         let sent =
             self.sent.leaders.get(&term).filter(|sent| sent.leader != id).ok_or("another member led the term")?;
         require((first..sent.next_round).contains(&round), "the leader has sent the round")?;
-        require(term == own_term || (term < own_term && self.releases.echo_stale_rounds), "the round is of its term")?;
+        require(
+            term == own_term || (term < own_term && self.round_rules == RoundRules::Reused),
+            "the round is of its term",
+        )?;
         let answer = (own_term, id, sent.leader);
         raise(&mut self.sent.answers, answer, Some(round));
         raise(&mut self.sent.promises, answer, promises.then_some(round));
@@ -381,7 +384,7 @@ impl SpecState {
 
     pub fn has_lease(&self, id: Id) -> bool {
         self.leading(id).is_ok_and(|(term, sent)| {
-            !sent.has_transferred && self.has_answers(id, None, &self.sent.promises, self.releases.first_round(term))
+            !sent.has_transferred && self.has_answers(id, None, &self.sent.promises, self.round_rules.first_round(term))
         })
     }
 

@@ -8,26 +8,28 @@ use crate::{Id, Index, ReadId, Round, Term};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SpecState {
-    pub releases: OlderReleases,
+    pub round_rules: RoundRules,
     pub members: Vec<CopyOnWrite<SpecMember>>,
     pub sent: SentMessages,
     /// Whether an election was won in a term that already had a leader. Only an invariant reads this.
     pub has_reused_term: bool,
 }
 
-/// The behavior of earlier releases, which a cluster contains during a rolling upgrade.
+/// How heartbeat rounds are numbered and answered.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub struct OlderReleases {
-    /// A follower answers a heartbeat of an earlier term with its own term and that heartbeat's round, as in 0.3.
-    pub echo_stale_rounds: bool,
-    /// A leader numbers the rounds of each term from 1, as in 0.3 and 0.4.
-    pub restart_rounds: bool,
+pub enum RoundRules {
+    /// Each term has its own range of rounds, and a follower ignores the round of an earlier term.
+    #[default]
+    ByTerm,
+    /// A known bug, with which tests show that the model checker finds violations. Each term numbers its rounds from 1,
+    /// and a follower answers a heartbeat of an earlier term with its own term and that heartbeat's round.
+    Reused,
 }
 
-impl OlderReleases {
+impl RoundRules {
     /// The lowest round that the leader of `term` uses or counts.
     pub fn first_round(self, term: Term) -> Round {
-        if self.restart_rounds { 1 } else { (term << 40) + 1 }
+        if self == RoundRules::Reused { 1 } else { (term << 40) + 1 }
     }
 }
 
@@ -108,7 +110,7 @@ pub struct LeaderMessages {
 }
 
 impl SpecState {
-    pub fn new(members: Id, config: SpecConfig, releases: OlderReleases) -> SpecState {
+    pub fn new(members: Id, config: SpecConfig, round_rules: RoundRules) -> SpecState {
         let log = SpecLog::new(config);
         let member = SpecMember {
             versions: [StoredState { term: 0, vote: None, log: log.clone(), matched: 0 }].into(),
@@ -121,7 +123,7 @@ impl SpecState {
             accepted: BTreeMap::new(),
         };
         let members = vec![member.into(); members.into()];
-        SpecState { releases, members, sent: SentMessages::default(), has_reused_term: false }
+        SpecState { round_rules, members, sent: SentMessages::default(), has_reused_term: false }
     }
 
     pub fn member(&self, id: Id) -> &SpecMember {

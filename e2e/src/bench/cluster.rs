@@ -116,11 +116,10 @@ impl BenchCluster {
         Ok(self)
     }
 
-    /// Waits until the cluster version has been raised far enough for quotas, and therefore also for users and
-    /// transactions.
+    /// Returns a client of the admin port, once that port serves requests.
     pub async fn administrator(&self) -> Result<Administrator> {
         let admin = Administrator(Endpoint::from_shared(self.members[0].admin_url.clone())?.connect_lazy());
-        wait_for("cluster version 0.4", async || admin.delete_quota("absent").await).await?;
+        wait_for("the admin port", async || admin.delete_quota("absent").await).await?;
         Ok(admin)
     }
 

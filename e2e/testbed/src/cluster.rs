@@ -119,14 +119,16 @@ impl TestbedMember {
         (head.split(' ').nth(1) == Some("200")).then(|| body.to_owned())
     }
 
-    /// Waits for the cluster version to be raised. If a member starts late, the cluster begins at version 0.1. It would
-    /// stay at that version if the test stopped a member before the version was raised.
+    /// Waits for the newest cluster version. If a member starts late, the cluster begins at the previous one. It would
+    /// stay there if the test stopped a member before the version was raised.
     fn wait_for_version(&self) {
         if !self.flags.iter().any(|flag| flag.starts_with("--max-cluster-version")) {
-            let has_risen = |page: &String| {
-                ["0.0", "0.1"].iter().all(|old| !page.contains(&format!(r#""quorateCluster":"{old}""#)))
+            let is_newest = |page: &String| {
+                let field = |name: &str| page.split_once(&format!(r#""{name}":""#))?.1.split('"').next();
+                field("quorate").and_then(|release| release.rsplit_once('.')).map(|(minor, _)| minor)
+                    == field("quorateCluster")
             };
-            wait_for("the cluster version to be raised", || self.get("/version").filter(has_risen));
+            wait_for("the cluster version to be raised", || self.get("/version").filter(is_newest));
         }
     }
 }

@@ -14,8 +14,7 @@ use crate::file::{BackupError, LiveKeys};
 pub struct KeyHash(u128);
 
 impl KeyHash {
-    /// If a `Snapshot` request has this header, the response returns the member's key hash in the same header. The name
-    /// lacks the `quorate-` prefix, because older members reject unknown headers with that prefix.
+    /// If a `Snapshot` request has this header, the response returns the member's key hash in the same header.
     pub const HEADER: &str = "snapshot-key-hash";
 
     /// Hashes the current keys of `view`. After each key, calls `hashed` with the combined size of the key and its

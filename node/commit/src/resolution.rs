@@ -14,7 +14,7 @@ use crate::participant::Participation;
 /// The state of a cluster's own part of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum ShareStatus {
-    /// The cluster is reachable but cannot report the state, because it runs release 0.1 or has no quorum.
+    /// The cluster is reachable but cannot report the state, for example because it has no quorum.
     #[default]
     Unreported,
     /// The cluster has not voted yes in its current incarnation.

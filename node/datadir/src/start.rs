@@ -62,13 +62,12 @@ pub struct LostCheckpoint {
     pub snapshots: Arc<Snapshots>,
     pub owner: DirectoryOwner,
     pub config: Membership,
-    cluster_version: ClusterVersion,
 }
 
 impl LostCheckpoint {
-    /// Whether the member has peers, and they understand a request for their checkpoint.
+    /// Whether the member has peers that it can ask for their checkpoint.
     pub fn may_ask_peers(&self) -> bool {
-        self.config.members.len() >= 2 && self.cluster_version >= ClusterVersion::V0_7
+        self.config.members.len() >= 2
     }
 }
 
@@ -136,8 +135,8 @@ pub fn examine(dir: &DiskPath, options: Options) -> Result<DirectoryState> {
         }
         state = rebuild(dir, state, mark)?;
         if state.is_none() {
-            let (config, cluster_version) = (log.recovered().newest_config().clone(), kept.unwrap_or(version));
-            let lost = LostCheckpoint { error, index_min: mark.index, snapshots, owner, config, cluster_version };
+            let config = log.recovered().newest_config().clone();
+            let lost = LostCheckpoint { error, index_min: mark.index, snapshots, owner, config };
             return Ok(DirectoryState::LostCheckpoint(Box::new(lost)));
         }
     }

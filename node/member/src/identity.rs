@@ -11,19 +11,12 @@
 
 use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 
-/// The start of the message of [`IdentityError::StaleCopy`] in every release.
-const STALE_COPY: &str = "its data directory is at generation";
-
-/// Whether a peer's reason for a refusal is [`IdentityError::StaleCopy`]. Releases before 0.6 send it without the
-/// instruction to halt.
-pub fn is_stale_copy_refusal(why: &str) -> bool {
-    why.starts_with(STALE_COPY)
-}
-
 /// Why a peer's data directory is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IdentityError {
-    #[error("{STALE_COPY} {claimed}, but {seen} was seen before: it is an old copy, or its disk was lost")]
+    #[error(
+        "its data directory is at generation {claimed}, but {seen} was seen before: it is an old copy, or its disk was lost"
+    )]
     StaleCopy { claimed: u64, seen: u64 },
     #[error(
         "two data directories at generation {generation} have the same member ID: one is a copy, or its disk was lost"
@@ -79,12 +72,6 @@ mod tests {
         assert_eq!(check_identity(seen, boot(20, 99), &copy), Err(IdentityError::Duplicate { generation: 3 }));
         assert_eq!(check_identity(seen, boot(2, 99), &original), Err(IdentityError::StaleCopy { claimed: 2, seen: 3 }));
         assert_eq!(check_identity(seen, boot(3, 99), &original), Err(IdentityError::Duplicate { generation: 3 }));
-    }
-
-    #[test]
-    fn the_refusal_of_a_stale_copy_by_release_0_5_is_recognized() {
-        assert!(is_stale_copy_refusal("its data directory is at generation 1, but 3 was seen before: an old copy"));
-        assert!(!is_stale_copy_refusal("cluster 1 is not 2"));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quorate_raft::io::{Change, RaftEvent, Refusal};
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Record, SnapshotMeta, Term, Time, Token, WriteSeq};
 use quorate_raft::wire::Msg;
-use quorate_state::{ClusterVersion, Overview};
+use quorate_state::Overview;
 
 use crate::cluster_version::PeerVersions;
 use crate::consistency::ReadLevel;
@@ -209,10 +209,9 @@ pub enum PeerMessage {
         term: Term,
         refusal: ForwardRefusal,
     },
-    /// It needs cluster version 0.7.
     Capacity(SpaceReport),
-    /// The form of [`PeerMessage::Capacity`] before cluster version 0.7: whether this member's disk or memory is nearly
-    /// full, and whether its state has reached its quota.
+    /// Whether the sender's disk or memory is nearly full, and whether its state has reached its quota. Only a member of
+    /// release 0.7 sends this, in place of [`PeerMessage::Capacity`], until it has applied cluster version 0.7.
     DiskSpace {
         is_low: bool,
         is_full: bool,
@@ -246,10 +245,9 @@ pub enum PeerMessage {
         index: Index,
     },
     /// How much of the committed log each member has stored, from the leader's [`quorate_raft::Node::sealed_indexes`].
-    /// Sent only in cluster version 0.4 and later.
     SealedIndexes(Vec<(MemberId, Index)>),
     /// Measures a round trip between two voters. `sent` is on the sender's clock, and `is_busy` asks the receiver to
-    /// probe often too. Sent only in cluster version 0.5 and later.
+    /// probe often too.
     Probe {
         sent: Time,
         is_busy: bool,
@@ -258,7 +256,7 @@ pub enum PeerMessage {
         sent: Time,
         report: DelayReport,
     },
-    /// The leader's entries do not reach the receiver. It needs cluster version 0.7.
+    /// The leader's entries do not reach the receiver.
     EntriesBlocked,
 }
 
@@ -281,14 +279,6 @@ impl ForwardRefusal {
             Refusal::TooLarge { limit_bytes, .. } => ForwardRefusal::TooLarge { limit_bytes: *limit_bytes },
             _ => ForwardRefusal::NotLeading,
         }
-    }
-
-    /// Converts this refusal to a reason that the peer's version understands. Builds before 0.1 knew only `NotLeading`
-    /// and `NoSpace`.
-    #[must_use]
-    pub fn for_version(self, version: Option<ClusterVersion>) -> ForwardRefusal {
-        let is_known = version.is_some_and(|version| version >= ClusterVersion::new(0, 1));
-        if is_known || self == ForwardRefusal::NoSpace { self } else { ForwardRefusal::NotLeading }
     }
 }
 

@@ -29,9 +29,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::types::{Index, Term, Time};
-use quorate_state::{
-    ClusterVersion, Command, Feature, Lease, LeaseRemainder, LeaseRemainders, Leases, Overview, REMAINDERS_MAX,
-};
+use quorate_state::{Command, Lease, LeaseRemainder, LeaseRemainders, Leases, Overview, REMAINDERS_MAX};
 
 const SECOND_US: u64 = 1_000_000;
 /// The maximum time by which the lease clock advances between two calls of [`Lessor::advance_clock`].
@@ -87,12 +85,11 @@ pub struct Lessor {
     followed: Option<(Term, Time)>,
     /// The duration of the previous term, as observed by this member.
     previous_term_us: u64,
-    /// The applied index of the newest state seen, from which the next three fields were taken. The state itself is not
+    /// The applied index of the newest state seen, from which the next two fields were taken. The state itself is not
     /// kept, because it can hold a whole uploaded backup, and nothing replaces it once there are no leases.
     applied: Index,
     leases: Leases,
     restored_index: Option<Index>,
-    version: ClusterVersion,
     advanced_at: Time,
     /// The lease clock, which starts at zero in each term.
     clock_us: u64,
@@ -126,7 +123,6 @@ impl Lessor {
         if overview.applied_index() > self.applied {
             let is_first = std::mem::replace(&mut self.applied, overview.applied_index()) == 0;
             self.restored_index = overview.catalog().restored_index();
-            self.version = overview.cluster_version();
             let before = std::mem::replace(&mut self.leases, overview.leases().clone());
             for (id, lease) in overview.leases().changes_since(&before) {
                 self.stop(id);
@@ -174,20 +170,12 @@ impl Lessor {
             // A term may be too short to log the remaining time of every lease. Vary the order by term, so that the
             // same leases are not always last.
             let shuffle_us = (id.cast_unsigned() ^ self.term).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 54;
-            wait_us = wait_us.min((self.previous_term_us / 4).max(self.note_interval_min_us()) - shuffle_us);
+            wait_us = wait_us.min((self.previous_term_us / 4).max(CHECK_INTERVAL_US.0) - shuffle_us);
         }
         let (note_us, noted) = (self.clock_us.saturating_add(wait_us), remainder.map(|_| 0));
         self.countdowns.insert(id, Countdown { lease, ends_us, is_expiring: false, is_carried_over, note_us, noted });
         self.due.insert((ends_us, id));
         self.plan_note(id);
-    }
-
-    fn records_millis(&self) -> bool {
-        self.version >= ClusterVersion::V0_4
-    }
-
-    fn note_interval_min_us(&self) -> u64 {
-        if self.records_millis() { CHECK_INTERVAL_US.0 } else { SECOND_US }
     }
 
     fn stop(&mut self, id: i64) -> Option<Countdown> {
@@ -272,10 +260,7 @@ impl Lessor {
     /// Returns a command that logs the remaining time of each lease whose logging deadline has passed. Leases that do
     /// not fit in the command wait for the next call.
     pub fn note(&mut self) -> Option<Command> {
-        if self.version < Feature::LeaseRemainders.since() {
-            return None;
-        }
-        let (records_millis, early_us) = (self.records_millis(), (self.clock_us / 4).max(self.note_interval_min_us()));
+        let early_us = (self.clock_us / 4).max(CHECK_INTERVAL_US.0);
         let mut remainders = Vec::new();
         while remainders.len() < REMAINDERS_MAX
             && let Some((note_us, id)) = self.unnoted.first().copied()
@@ -290,11 +275,7 @@ impl Lessor {
             countdown.note_us = self.clock_us.saturating_add(wait_us);
             // Round up, because a lease may expire late but never early.
             let left_us = countdown.ends_us.saturating_sub(self.clock_us).max(1);
-            let seconds = if records_millis {
-                LeaseRemainder::tag_millis(left_us.div_ceil(1_000))
-            } else {
-                left_us.div_ceil(SECOND_US)
-            };
+            let seconds = LeaseRemainder::tag_millis(left_us.div_ceil(1_000));
             remainders.push(LeaseRemainder { id, granted_at, seconds });
             self.plan_note(id);
         }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 use quorate_raft::types::{MemberId, Time};
 use quorate_raft::wire::Msg;
-use quorate_state::ClusterVersion;
 
 use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
@@ -32,7 +31,7 @@ impl LinkBlocks {
 
 impl Member {
     pub(crate) fn on_blocked_links(&mut self, blocked: BTreeSet<MemberId>, out: &mut Vec<MemberEffect>) {
-        if self.node().is_leader() && self.overview.cluster_version() >= ClusterVersion::V0_7 {
+        if self.node().is_leader() {
             out.extend(
                 blocked.iter().map(|&to| MemberEffect::SendPeerMessage { to, message: PeerMessage::EntriesBlocked }),
             );

@@ -134,8 +134,6 @@ pub struct Member {
     pub(crate) space: Space,
     pub(crate) slowness: Slowness,
     pub(crate) links: LinkBlocks,
-    /// The highest cluster version that this member has proposed.
-    pub(crate) proposed_version: ClusterVersion,
     pub(crate) resting: Resting,
     pub(crate) stopping: Stopping,
     pub(crate) sealed_report: SealedReport,
@@ -175,7 +173,6 @@ impl Member {
             space: Space::new(settings.space, configured_buffers),
             slowness: Slowness::default(),
             links: LinkBlocks::default(),
-            proposed_version: ClusterVersion::default(),
             resting: Resting::default(),
             stopping: Stopping::default(),
             sealed_report: SealedReport::default(),
@@ -336,7 +333,7 @@ impl Member {
     fn on_applied(&mut self, now: Time, overview: Arc<Overview>, answered: &[Token], out: &mut Vec<MemberEffect>) {
         let (index, term) = (overview.applied_index(), overview.applied_term());
         let is_later_term = term > self.overview.applied_term();
-        self.overview = overview;
+        self.set_overview(now, overview);
         for token in answered {
             self.requests.remove(token);
             self.asking.remove(*token);
@@ -357,7 +354,7 @@ impl Member {
     /// Handles an installed snapshot.
     fn on_installed(&mut self, now: Time, overview: Arc<Overview>, out: &mut Vec<MemberEffect>) {
         let index = overview.applied_index();
-        self.overview = overview;
+        self.set_overview(now, overview);
         self.set_pause(now, None, out);
         self.close_by_snapshot(out);
         self.release_applied_reads(out);
@@ -458,6 +455,11 @@ impl Member {
     /// Whether this member is the leader and has applied the first entry of its term.
     pub fn is_serving_leader(&self) -> bool {
         self.node.is_leader() && self.serving == Some(self.node.term())
+    }
+
+    /// The ID of the cluster's data in the applied state, if one has been assigned.
+    pub fn dataset_id(&self) -> Option<u64> {
+        self.overview.catalog().dataset_id()
     }
 
     pub fn batch_sizes(&self) -> BatchSizes {

@@ -12,8 +12,7 @@ use quorate_state::{Catalog, Command, RestoreCommand};
 
 use crate::decode_proposal;
 
-/// The longest pause of a member between two attempts to connect to a peer. Releases before 0.6 pause for 3 s after a
-/// refusal.
+/// The longest pause of a member between two attempts to connect to a peer.
 pub const REDIAL_US: u64 = 500_000;
 /// The default wait of a member whose peers are on the same machine, where no connection attempt is lost.
 pub const LOOPBACK_WAIT_US: u64 = 2 * REDIAL_US;
@@ -32,9 +31,9 @@ pub struct PeerCall {
     pub has_same_token: bool,
     /// The member that the caller expects at this address.
     pub callee: MemberId,
-    /// Whether the caller has met `callee` before. A caller of release 0.6 says so after it has been refused.
+    /// Whether the caller has met `callee` before. A caller says so after it has been refused.
     pub has_met_callee: bool,
-    /// The ID of the caller's data, which a restore keeps. A caller of release 0.7 sends it after it has been refused.
+    /// The ID of the caller's data, which a restore keeps. A caller sends it after it has been refused.
     pub dataset_id: Option<u64>,
 }
 

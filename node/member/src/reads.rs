@@ -56,6 +56,14 @@ impl Member {
 
     fn ask_for_index(&mut self, now: Time, token: Token, mode: ReadMode, out: &mut Vec<MemberEffect>) {
         self.requests.insert(token, Request::Read { since: now, is_waiting: false });
+        self.request_read_index(now, token, mode, out);
+    }
+
+    /// Asks the core for a read index. Below the floor of the cluster version, the read waits instead.
+    pub(crate) fn request_read_index(&mut self, now: Time, token: Token, mode: ReadMode, out: &mut Vec<MemberEffect>) {
+        if self.is_below_floor() {
+            return self.wait_for_leader(now, token);
+        }
         self.step_core(now, core::Input::Read { token, mode }, out);
     }
 

@@ -371,8 +371,13 @@ impl Member {
         self.note_fullness(now, out);
     }
 
-    /// Returns whether there is space for a write. Otherwise the write is refused, or retried later.
+    /// Returns whether the cluster version and the free space allow a write. Otherwise the write is refused, or retried
+    /// later.
     fn admit_write(&mut self, now: Time, token: Token, payload: &Bytes, out: &mut Vec<MemberEffect>) -> bool {
+        if self.is_below_floor() {
+            self.on_outcome(now, token, RequestOutcome::Refused(Refusal::NotReady), out);
+            return false;
+        }
         match self.claim_space(now, token, payload, out) {
             SpaceVerdict::Fits => return true,
             SpaceVerdict::NoSpace => self.refuse_write(token, ForwardRefusal::NoSpace, CallError::NoSpace, out),
@@ -555,7 +560,7 @@ impl Member {
     }
 
     /// Schedules the retry of a request that was not appended to any log.
-    fn wait_for_leader(&mut self, now: Time, token: Token) {
+    pub(crate) fn wait_for_leader(&mut self, now: Time, token: Token) {
         match self.requests.get_mut(&token) {
             Some(Request::Write(write)) => write.state = WriteState::WaitingForLeader,
             Some(Request::Read { is_waiting, .. }) => *is_waiting = true,
@@ -585,7 +590,7 @@ impl Member {
                 }
                 Some(Request::Read { is_waiting, .. }) => {
                     *is_waiting = false;
-                    self.step_core(now, core::Input::Read { token, mode: ReadMode::Index }, out);
+                    self.request_read_index(now, token, ReadMode::Index, out);
                 }
                 _ => {}
             }

@@ -9,7 +9,6 @@
 //! intervals later than usual.
 
 use quorate_raft::types::{Index, MemberId, Term, Time};
-use quorate_state::ClusterVersion;
 
 use crate::member::Member;
 
@@ -66,8 +65,7 @@ impl Member {
         }
         let unchanged_us = now.since(self.resting.since);
         self.resting.is_resting = unchanged_us >= RESTS_AFTER_US && heartbeat_us <= HEARTBEAT_US_MAX;
-        let is_slower =
-            unchanged_us >= HEARTBEATS_SLOW_AFTER_US && self.overview.cluster_version() >= ClusterVersion::V0_5;
+        let is_slower = unchanged_us >= HEARTBEATS_SLOW_AFTER_US;
         self.node_mut().set_heartbeat_margin(if is_slower && heartbeat_us <= HEARTBEAT_US_MAX {
             heartbeat_us
         } else {

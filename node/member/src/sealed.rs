@@ -3,7 +3,6 @@
 //! entries, even after the leader has failed.
 
 use quorate_raft::types::{Index, MemberId, Time};
-use quorate_state::ClusterVersion;
 
 use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
@@ -25,7 +24,7 @@ impl Member {
     /// because a leader already ticks regularly to send heartbeats.
     pub(crate) fn report_sealed_indexes(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let age_us = now.since(self.sealed_report.sent_at);
-        if age_us < INTERVAL_US || !self.node().is_leader() || self.overview.cluster_version() < ClusterVersion::V0_4 {
+        if age_us < INTERVAL_US || !self.node().is_leader() {
             return;
         }
         let indexes = self.node().sealed_indexes();

@@ -16,7 +16,6 @@
 //! memory.
 
 use quorate_raft::settings::BufferLimits;
-pub use quorate_state::ClusterVersion;
 
 const MIB: u64 = 1 << 20;
 /// The smallest memory limit and volume in which everything within the default quota is known to fit.
@@ -42,18 +41,11 @@ pub struct MemberLimits {
     pub volume_bytes: u64,
     /// The quota that the administrator has set, where `u64::MAX` disables it.
     pub quota_bytes: Option<u64>,
-    pub cluster_version: ClusterVersion,
 }
 
 impl Default for MemberLimits {
     fn default() -> MemberLimits {
-        MemberLimits {
-            memory_bytes: u64::MAX,
-            is_memory_dedicated: false,
-            volume_bytes: u64::MAX,
-            quota_bytes: None,
-            cluster_version: ClusterVersion::default(),
-        }
+        MemberLimits { memory_bytes: u64::MAX, is_memory_dedicated: false, volume_bytes: u64::MAX, quota_bytes: None }
     }
 }
 
@@ -152,18 +144,7 @@ impl Sizing {
     /// The size at which the data stops growing. Beyond it, the volume could not hold the next full checkpoint, and so
     /// deleting keys could not free any space. A full checkpoint of `data_bytes` of data takes `checkpoint_bytes`,
     /// which is less for small keys.
-    ///
-    /// Release 0.5 has no such bound on an explicit quota, so it applies only from cluster version 0.6.
     pub fn growth_limit(&self, data_bytes: u64, checkpoint_bytes: u64) -> u64 {
-        if self.limits.cluster_version < ClusterVersion::V0_6 {
-            self.quota_bytes
-        } else {
-            self.final_growth_limit(data_bytes, checkpoint_bytes)
-        }
-    }
-
-    /// The [`Sizing::growth_limit`] once the cluster version has risen.
-    pub fn final_growth_limit(&self, data_bytes: u64, checkpoint_bytes: u64) -> u64 {
         self.quota_bytes.min(self.data_by_volume.saturating_add(data_bytes.saturating_sub(checkpoint_bytes)))
     }
 
@@ -199,8 +180,7 @@ impl Sizing {
 fn obsolete_bounds(limits: MemberLimits, data_bytes: u64) -> (u64, u64) {
     let (least, volume) = ((limits.memory_bytes / 4).min(64 * MIB), limits.volume_bytes);
     let sent = (data_bytes / 4).max(least).min(volume / 16);
-    // A member of 0.5 holds obsolete data in memory while it loads a checkpoint.
-    let tolerated = if limits.cluster_version < ClusterVersion::V0_6 { 0 } else { data_bytes / 4 * 3 };
+    let tolerated = data_bytes / 4 * 3;
     (tolerated.min(borrowable_bytes(volume, data_bytes)).max(sent), sent.min(data_bytes / 4 + MIB / 4))
 }
 
@@ -223,9 +203,7 @@ fn data_bounds(limits: MemberLimits) -> (u64, u64) {
     if limits.quota_bytes.is_some() {
         return (memory - memory.div_ceil(3), (volume - (volume / 5).min(2048 * MIB)) / 2);
     }
-    // A member of 0.5 allows only a third, and a cluster can be rolled back to it until its version is 0.6.
-    let is_large =
-        limits.is_memory_dedicated && memory >= LARGE_MEMORY_BYTES && limits.cluster_version >= ClusterVersion::V0_6;
+    let is_large = limits.is_memory_dedicated && memory >= LARGE_MEMORY_BYTES;
     let by_memory = match memory {
         u64::MAX => QUOTA_BYTES_FALLBACK,
         _ if is_large => memory / 100 * LARGE_DATA_PERCENT,
@@ -250,8 +228,7 @@ mod tests {
     const GIB: u64 = 1024 * MIB;
 
     fn pod(memory_bytes: u64, volume_bytes: u64) -> MemberLimits {
-        let cluster_version = ClusterVersion::V0_6;
-        MemberLimits { memory_bytes, volume_bytes, is_memory_dedicated: true, cluster_version, quota_bytes: None }
+        MemberLimits { memory_bytes, volume_bytes, is_memory_dedicated: true, quota_bytes: None }
     }
 
     fn quota_mib(limits: MemberLimits) -> u64 {
@@ -259,25 +236,20 @@ mod tests {
     }
 
     #[test]
-    fn the_default_quota_is_a_third_unless_the_container_is_large_and_the_cluster_is_upgraded() {
+    fn the_default_quota_is_a_third_unless_the_container_is_large() {
         assert_eq!(quota_mib(pod(300 * MIB, u64::MAX)), 100);
         assert_eq!(quota_mib(pod(2 * GIB - 1, u64::MAX)), 682);
         assert_eq!(quota_mib(pod(2 * GIB, u64::MAX)), 1228);
         assert_eq!(quota_mib(pod(2 * GIB, 900 * MIB)), 300);
         assert_eq!(quota_mib(MemberLimits { is_memory_dedicated: false, ..pod(3 * GIB, u64::MAX) }), 1024);
-        assert_eq!(quota_mib(MemberLimits { cluster_version: ClusterVersion::V0_5, ..pod(3 * GIB, u64::MAX) }), 1024);
         assert_eq!(quota_mib(MemberLimits::default()), 2048);
     }
 
     #[test]
     fn an_explicit_quota_is_kept_but_the_data_stops_where_a_checkpoint_could_not_be_rewritten() {
         let with = |quota| Sizing::of(MemberLimits { quota_bytes: Some(quota), ..pod(3 * GIB, 1000 * MIB) }, 0);
-        assert_eq!((with(5 * GIB).quota_bytes, with(5 * GIB).final_growth_limit(0, 0)), (5 * GIB, 400 * MIB));
-        assert_eq!(with(5 * GIB).final_growth_limit(300 * MIB, 100 * MIB), 600 * MIB);
-        let at = |cluster_version| {
-            Sizing::of(MemberLimits { cluster_version, ..with(5 * GIB).limits }, 0).growth_limit(0, 0)
-        };
-        assert_eq!([ClusterVersion::V0_5, ClusterVersion::V0_6].map(at), [5 * GIB, 400 * MIB]);
+        assert_eq!((with(5 * GIB).quota_bytes, with(5 * GIB).growth_limit(0, 0)), (5 * GIB, 400 * MIB));
+        assert_eq!(with(5 * GIB).growth_limit(300 * MIB, 100 * MIB), 600 * MIB);
         assert_eq!(
             [400 * MIB, 401 * MIB, u64::MAX].map(|quota| with(quota).is_quota_too_large()),
             [false, true, false]
@@ -304,11 +276,8 @@ mod tests {
 
     #[test]
     fn obsolete_data_and_retained_entries_may_use_the_share_of_the_volume_that_the_data_leaves_unused() {
-        let tolerated = |volume, cluster_version| {
-            Sizing::of(MemberLimits { cluster_version, ..pod(16 * GIB, volume) }, 4 * GIB).obsolete_bytes_max / MIB
-        };
-        assert_eq!([12, 24, 100].map(|gib| tolerated(gib * GIB, ClusterVersion::V0_6)), [768, 2048, 3072]);
-        assert_eq!(tolerated(100 * GIB, ClusterVersion::V0_5), 1024);
+        let tolerated = |volume| Sizing::of(pod(16 * GIB, volume), 4 * GIB).obsolete_bytes_max / MIB;
+        assert_eq!([12, 24, 100].map(|gib| tolerated(gib * GIB)), [768, 2048, 3072]);
         assert_eq!([12, 18, 100].map(|gib| retained_log_bytes(gib * GIB, 4 * GIB) >> 20), [480, 1024, 1920]);
     }
 

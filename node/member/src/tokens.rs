@@ -262,7 +262,7 @@ mod tests {
 
     fn state(founding_id: Option<u64>) -> Overview {
         let mut machine = Machine::new();
-        machine.apply(1, 1, Some(&Command::ClusterVersion(ClusterVersion::V0_5)));
+        machine.apply(1, 1, Some(&Command::ClusterVersion(ClusterVersion::FLOOR)));
         let set = founding_id.map(|founding_id| Command::Restore(RestoreCommand::SetFoundingId { founding_id }));
         machine.apply(2, 1, set.as_ref());
         machine.overview()

@@ -26,8 +26,7 @@ pub struct Epoch {
     /// Quorum sizes that an administrator configured for key prefixes.
     pub fixed: Vec<FixedQuorum>,
     /// Whether client calls are refused because the cluster is being demoted or is no longer the primary. A closed
-    /// epoch still allows backups and the copying of registers to new members. Members below cluster version 0.4 cannot
-    /// decode a closed epoch.
+    /// epoch still allows backups and the copying of registers to new members.
     pub is_closed: bool,
 }
 

@@ -42,7 +42,6 @@ use crate::system::memory::budget::CONNECTION_BYTES;
 use crate::system::port::PortKind;
 use crate::system::tasks;
 use crate::tls::{self, AcceptGate, Listener, Mode, Tls};
-use crate::transport::Local;
 
 use etcd::cluster;
 pub(crate) use etcd::cluster::add_voter;
@@ -126,7 +125,7 @@ impl Options {
             progress_notify_every: args.watch_progress_notify_interval,
             notify_socket: args.notify_socket.clone(),
             learners_max: args.max_learners,
-            authenticator: Arc::new(Authenticator::open(&args.auth)?),
+            authenticator: Arc::new(Authenticator::new(&args.auth.settings())?),
             has_operator: args.has_operator(),
             is_named_etcd: args.is_named_etcd,
             compacts_automatically: args.compaction.retention()?.is_some(),
@@ -168,7 +167,6 @@ pub struct Services {
     pub registers: Registers,
     pub holds: VoteHoldService,
     pub load: Arc<LoadService>,
-    pub(crate) local: Arc<Local>,
 }
 
 /// Whether a learner may serve a call. A learner serves only calls that ask for its local state.
@@ -184,7 +182,7 @@ fn is_learner(status: &NodeStatus) -> bool {
 
 /// Serves until a listener fails, or until the member is stopping and the last client has disconnected.
 pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tls, listeners: Listeners) -> Result<()> {
-    let (shared, local) = (handle.shared.clone(), services.local.clone());
+    let shared = handle.shared.clone();
     let connections = listeners.connections;
     let wiring = Wiring::new(handle, services, options, tls.clone(), connections.clone());
     let Wiring { handle, options, monitoring, transactions, load, .. } = &wiring;
@@ -214,7 +212,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     ] {
         for (socket, mode) in sockets {
             tracing::info!(address = %socket, tls = mode.name(), "serving {what}; {VERSION}, as etcd {ETCD_VERSION}");
-            let (routes, shared, local) = (routes.clone(), shared.clone(), local.clone());
+            let (routes, shared) = (routes.clone(), shared.clone());
             let is_for_clients = port == PortKind::Client;
             // Only calls on the client port are counted in the exported metrics.
             let calls = if is_for_clients { monitoring.calls.clone() } else { Arc::default() };
@@ -222,7 +220,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
             let (gateway, recorder, port_call) =
                 (gateway.clone(), recorder.clone(), Arc::new(wiring.call(&caller, ())));
             let kv = is_for_clients.then(|| wiring.kv_service(&Caller::Anonymous));
-            let routes = Gated { routes, kv, calls, handle: handle.clone(), gateway, recorder, port, port_call, local };
+            let routes = Gated { routes, kv, calls, handle: handle.clone(), gateway, recorder, port, port_call };
             let accept_gate = if is_for_clients { accept_gate.clone() } else { AcceptGate::open() };
             let incoming = tls::incoming(
                 socket,

@@ -14,7 +14,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use bytes::Bytes;
 use quorate_member::decode_proposal;
 use quorate_process::locked;
@@ -24,7 +24,7 @@ use quorate_state::request::access::{TokenRefusal, token_caller};
 use quorate_state::{AuthCommand, Caller, Command, Overview};
 use tonic::Status;
 
-use crate::config::auth::{AuthArgs, AuthSettings, TokenType};
+use crate::config::auth::{AuthSettings, TokenType};
 use crate::system::clock;
 use crate::system::clock_steps::ClockReading;
 use cache::TokenCache;
@@ -65,7 +65,6 @@ pub struct Authenticator {
     clock: Mutex<TokenClock>,
     /// The time since boot from which the next warning about a token's expiry may be logged.
     next_warning_ms: AtomicU64,
-    flag_error: Option<String>,
     last_logged_users: AtomicU64,
     last_logged_restore: AtomicU64,
 }
@@ -77,19 +76,8 @@ impl fmt::Debug for Authenticator {
 }
 
 impl Authenticator {
-    /// Creates the authenticator. Invalid flags do not cause an error here, because a member that ran release 0.1 with
-    /// such flags must still be able to start. [`Authenticator::check_flags`] reports them later.
-    pub(crate) fn open(args: &AuthArgs) -> Result<Authenticator> {
-        match args.settings().map_err(anyhow::Error::msg).and_then(|settings| Authenticator::new(&settings)) {
-            Ok(authenticator) => Ok(authenticator),
-            Err(error) => Ok(Authenticator {
-                flag_error: Some(format!("{error:#}")),
-                ..Authenticator::new(&AuthSettings::default())?
-            }),
-        }
-    }
-
-    fn new(settings: &AuthSettings) -> Result<Authenticator> {
+    /// Creates the authenticator. Fails if the key files of `--auth-token` cannot be used.
+    pub(crate) fn new(settings: &AuthSettings) -> Result<Authenticator> {
         let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let (scheme, ttl_ms) = match &settings.token {
             TokenType::Simple => (TokenScheme::Simple(Box::new(SimpleSigner::generate()?)), millis(settings.token_ttl)),
@@ -108,24 +96,8 @@ impl Authenticator {
             cache,
             clock: Mutex::default(),
             next_warning_ms: AtomicU64::new(0),
-            flag_error: None,
             last_logged_users: AtomicU64::new(0),
             last_logged_restore: AtomicU64::new(0),
-        })
-    }
-
-    /// Fails if the authentication flags are invalid and the member has users. The failure stops a rolling update
-    /// before it spreads the invalid flags to all members. Call this at startup, after [`Authenticator::scan_log`].
-    pub(crate) fn check_flags(&self, store: &AuthStore) -> Result<()> {
-        let Some(error) = &self.flag_error else { return Ok(()) };
-        ensure!(!store.is_in_use() && self.last_logged_users.load(Ordering::Relaxed) == 0, "{error}");
-        tracing::warn!("this member refuses logins and user changes until its flags are corrected: {error}");
-        Ok(())
-    }
-
-    pub(crate) fn require_valid_flags(&self) -> Result<(), Status> {
-        self.flag_error.as_ref().map_or(Ok(()), |error| {
-            Err(Status::failed_precondition(format!("auth: restart this member with valid flags: {error}")))
         })
     }
 
@@ -277,8 +249,7 @@ mod tests {
             payload: Payload::Data(encode_proposal(MemberId(1), Token(index), command)),
         };
         let entries: Vec<Entry> = commands.iter().zip(1..).map(entry).collect();
-        let mut authenticator = Authenticator::new(&AuthSettings::default()).unwrap();
-        authenticator.flag_error = Some("invalid".to_owned());
+        let authenticator = Authenticator::new(&AuthSettings::default()).unwrap();
         authenticator.scan_log(&entries, checkpoint);
         authenticator
     }
@@ -296,13 +267,6 @@ mod tests {
         ];
         assert_eq!([0, 1, 2].map(|checkpoint| restarted(&log, checkpoint).last_logged_change()), [2, 2, 0]);
         assert_eq!(restarted(&[install(), Command::Auth(AuthCommand::Enable)], 0).last_logged_change(), 2);
-    }
-
-    #[test]
-    fn invalid_auth_flags_stop_startup_if_the_log_enables_auth_but_not_if_it_only_has_a_restore() {
-        let store = AuthStore::default();
-        assert!(restarted(&[install()], 0).check_flags(&store).is_ok());
-        assert!(restarted(&[Command::Auth(AuthCommand::Enable), install()], 0).check_flags(&store).is_err());
     }
 
     #[test]

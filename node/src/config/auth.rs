@@ -8,20 +8,18 @@ use super::jwt::{JwtOptions, jwt_options};
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 const COST_DEFAULT: u32 = 10;
 
-// clap does not validate these flags, because release 0.1 ignored them and accepted any value. `AuthArgs::settings`
-// validates them instead.
 #[derive(clap::Args, Debug, Clone)]
 #[command(next_help_heading = "Authentication")]
 pub struct AuthArgs {
     /// Token type, the same on all members: `simple`, or `jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m`
-    #[arg(long, default_value = "simple")]
-    auth_token: String,
+    #[arg(long, default_value = "simple", value_parser = token_type)]
+    auth_token: TokenType,
     /// Seconds without use after which a simple token expires
-    #[arg(long, default_value = "300")]
-    auth_token_ttl: String,
+    #[arg(long, default_value = "300", value_parser = ttl)]
+    auth_token_ttl: Duration,
     /// bcrypt cost of new password hashes, from 4 to 31. Increasing the cost by 1 doubles the time of a login
-    #[arg(long, default_value = "10")]
-    bcrypt_cost: String,
+    #[arg(long, default_value = "10", value_parser = cost)]
+    bcrypt_cost: u32,
 }
 
 #[derive(Debug)]
@@ -38,16 +36,8 @@ impl Default for AuthSettings {
 }
 
 impl AuthArgs {
-    /// Parses and validates the flags. An error names the flag, its value and the remedy.
-    pub fn settings(&self) -> Result<AuthSettings, String> {
-        fn parse<T>(flag: &str, text: &str, parser: fn(&str) -> Result<T, String>) -> Result<T, String> {
-            parser(text).map_err(|why| format!("--{flag} {text:?}: {why}"))
-        }
-        Ok(AuthSettings {
-            token: parse("auth-token", &self.auth_token, token_type)?,
-            token_ttl: parse("auth-token-ttl", &self.auth_token_ttl, ttl)?,
-            bcrypt_cost: parse("bcrypt-cost", &self.bcrypt_cost, cost)?,
-        })
+    pub fn settings(&self) -> AuthSettings {
+        AuthSettings { token: self.auth_token.clone(), token_ttl: self.auth_token_ttl, bcrypt_cost: self.bcrypt_cost }
     }
 }
 

@@ -329,7 +329,6 @@ impl Applier {
             // Not fatal: the version is also in the log.
             tracing::warn!(%error, "cannot write the cluster version file");
         }
-        self.shared.memory.note_cluster_version(agreed);
         if let Some(why) = versions::why_too_old(agreed) {
             self.stop(why);
         }

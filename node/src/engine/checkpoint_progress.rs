@@ -128,7 +128,7 @@ impl CheckpointProgress {
 #[cfg(test)]
 mod tests {
     use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan};
-    use quorate_member::sizing::{ClusterVersion, MemberLimits};
+    use quorate_member::sizing::MemberLimits;
     use quorate_member::volume::VolumeUse;
 
     use super::*;
@@ -137,8 +137,7 @@ mod tests {
 
     #[test]
     fn a_failed_transfer_causes_a_rewrite_only_if_the_checkpoint_has_much_obsolete_data() {
-        let limits =
-            MemberLimits { volume_bytes: 64 * GIB, cluster_version: ClusterVersion::V0_6, ..MemberLimits::default() };
+        let limits = MemberLimits { volume_bytes: 64 * GIB, ..MemberLimits::default() };
         let volume = VolumeUse { free_bytes: 50 * GIB, ..VolumeUse::default() };
         let costs = CheckpointCosts { full_bytes: 4 * GIB, incremental_bytes: Some(1), ..CheckpointCosts::default() };
         let progress = CheckpointProgress::default();

@@ -292,8 +292,8 @@ impl Handle {
         Ok(())
     }
 
-    /// Waits, for a limited time, until a new cluster has recorded its cluster version, the client URLs of its members,
-    /// and the members that store its registers.
+    /// Waits, for a limited time, until a new cluster has recorded the client URLs of its members, and the
+    /// members that store its registers.
     ///
     /// The first linearizable read after startup also waits for this initialization, as does
     /// [`Handle::current_overview`].

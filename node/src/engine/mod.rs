@@ -20,7 +20,6 @@ pub(crate) mod status;
 mod tests;
 pub(crate) mod timeline;
 mod transaction_notices;
-pub(crate) mod upgrade_denials;
 pub(crate) mod waiters;
 
 #[cfg(test)]

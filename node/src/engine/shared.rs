@@ -20,7 +20,6 @@ use super::transaction_notices::TransactionNotice;
 use super::waiters::{REQUESTS_WAITING_MAX, Waiters};
 use crate::engine::apply_time::SharedApplyTime;
 use crate::engine::disk::{DiskHealth, Fullness};
-use crate::engine::upgrade_denials::UpgradeDenials;
 use crate::mailbox::channels::EventBatch;
 use crate::system::durations::Durations;
 use crate::system::memory::Memory;
@@ -55,7 +54,6 @@ pub(crate) struct SharedParts {
     pub checkpoints: CheckpointProgress,
     pub memory: Memory,
     pub fullness: Fullness,
-    pub upgrade_denials: UpgradeDenials,
     /// Notified after each apply batch while a compaction is unfinished.
     pub compacting: tokio::sync::Notify,
     /// The driver holds a clone of this while it runs, so the reference count shows whether it has ended.
@@ -132,7 +130,11 @@ impl Shared {
     #[cfg(test)]
     pub(crate) fn of(node: &quorate_raft::Node, volume: &std::path::Path) -> Shared {
         let status = NodeStatus::at_start(node.status(), 0, true);
-        let (member_id, state) = (node.id(), quorate_state::StateWriter::new(quorate_state::Machine::new()).reader());
+        let (member_id, state) = (
+            node.id(),
+            quorate_state::StateWriter::new(quorate_state::Machine::empty_at(quorate_state::ClusterVersion::FLOOR))
+                .reader(),
+        );
         Opaque::new(SharedParts {
             identity: Identity { cluster_id: 1, member_id, incarnation: 1, generation: 1, name: String::new() },
             state,
@@ -152,7 +154,6 @@ impl Shared {
             checkpoints: CheckpointProgress::default(),
             memory: Memory::open(volume, 0),
             fullness: Fullness::default(),
-            upgrade_denials: UpgradeDenials::default(),
             compacting: tokio::sync::Notify::new(),
             ending: Arc::default(),
             initialized: tokio::sync::watch::Sender::new(true),

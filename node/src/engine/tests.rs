@@ -125,7 +125,7 @@ fn an_idle_checkpoint_is_throttled_by_a_few_writes_but_not_by_a_new_burst() {
 fn a_restore_cancels_the_running_checkpoint_but_never_two_in_a_row() {
     let dir = tempfile::tempdir().unwrap();
     let mut bench = ApplyBench::new(dir.path(), 1);
-    bench.commit(1, &Command::ClusterVersion(ClusterVersion::V0_5), WorkerThread::Own);
+    bench.commit(1, &Command::ClusterVersion(ClusterVersion::FLOOR), WorkerThread::Own);
     let mut running = bench.checkpoints.try_recv().unwrap();
     for is_cancelled in [true, false, true] {
         bench.restore();
@@ -140,7 +140,7 @@ fn a_restore_cancels_the_running_checkpoint_but_never_two_in_a_row() {
 fn a_sender_leaves_entries_that_may_be_slow_to_the_apply_thread() {
     let dir = tempfile::tempdir().unwrap();
     let mut bench = ApplyBench::new(dir.path(), 1_000_000);
-    let version = Command::ClusterVersion(ClusterVersion::V0_5);
+    let version = Command::ClusterVersion(ClusterVersion::FLOOR);
     for (count, command) in [(5, put(1)), (1, put(LARGE_BYTES)), (1, version), (1, Command::LeaseRevoke { id: 1 })] {
         assert_eq!(bench.commit(count, &command, WorkerThread::Sender), NextPass::ON_OWN_THREAD);
         bench.commit(1, &put(1), WorkerThread::Sender);

@@ -22,7 +22,7 @@ use futures::future::join_all;
 use quorate_member::ReadLevel;
 use quorate_raft::RoleName;
 use quorate_raft::types::{Index, MemberId};
-use quorate_state::{CheckMark, Command, Feature};
+use quorate_state::{CheckMark, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::check_results::{CheckViolation, ViolationKind};
@@ -119,10 +119,7 @@ pub(crate) async fn run(handle: Handle, local: Arc<Local>, every: Duration) {
         let status = handle.status();
         let is_serving = status.raft.role == RoleName::Leader && status.raft.is_ready;
         // On full volumes, probe writes would use up the space that is reserved for deletions.
-        if is_serving
-            && !handle.disk().is_growth_refused()
-            && handle.overview().require(Feature::ConsistencyCheck).is_ok()
-        {
+        if is_serving && !handle.disk().is_growth_refused() {
             let members: Vec<MemberId> = status.raft.committed_config.config.members.keys().copied().collect();
             let must_test_disks = status.knows_slow_disk || written_at.elapsed() >= idle_write_after;
             // A new term and a change of the membership add entries too.

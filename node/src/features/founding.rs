@@ -1,14 +1,13 @@
 //! Assigns the cluster's [founding ID](quorate_state::Catalog::founding_id).
 
-use quorate_state::{Command, Feature, RestoreCommand};
+use quorate_state::{Command, RestoreCommand};
 
 use crate::engine::handle::Handle;
 
 /// Whether the cluster can have a founding ID and has none.
 pub(crate) fn is_missing(handle: &Handle) -> bool {
     let overview = handle.overview();
-    let is_possible = overview.require(Feature::FoundingIds).is_ok() && overview.catalog().site().is_primary();
-    is_possible && overview.catalog().founding_id().is_none()
+    overview.catalog().site().is_primary() && overview.catalog().founding_id().is_none()
 }
 
 /// Proposes a founding ID if it is missing. Several members may do so at once, and the first proposal wins.

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use quorate_member::{LeaseTime, Lessor, Renewal};
 use quorate_raft::RoleName;
 use quorate_raft::types::Term;
-use quorate_state::{Command, Feature, HolderLimit};
+use quorate_state::{Command, HolderLimit};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::handle::{CallError, Handle};
@@ -199,15 +199,6 @@ impl LeaseService {
     /// Asks the current leader. Returns `None` if the lease does not exist or is expiring.
     pub(crate) async fn ask(&self, question: LeaseRequest) -> Result<Option<LeaseTime>, CallError> {
         let handle = &self.0.manager.handle;
-        // If the local cluster version does not support leases, check again on a current state. A member that has just
-        // restarted may not have applied the latest cluster version yet.
-        if handle.overview().require(Feature::Leases).is_err()
-            && handle.current_overview().await?.require(Feature::Leases).is_err()
-        {
-            // The cluster version does not support leases, so no lease can exist. Do not ask the leader, because an
-            // older leader would not understand the request.
-            return Ok(None);
-        }
         let (began, own) = (Instant::now(), handle.identity().member_id);
         let mut changes = handle.shared.leader.subscribe();
         loop {

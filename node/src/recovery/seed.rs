@@ -19,7 +19,7 @@ use quorate_log::{DirectoryOwner, DiskDirectory, DiskPath, Log, Options};
 use quorate_raft::types::{ConfigId, MemberId, Membership, Recovered, SnapshotMeta, Term};
 use quorate_register::{DurableCopy, Epoch, EpochRequest, RegisterOwner, RegisterRequest, Reply, Stamped, Tag};
 use quorate_state::restore::{SourceLabel, unconfirm_participants, unconfirmed_warning};
-use quorate_state::{ClusterVersion, Command, Feature, ImageSource, Machine, RestoreImage, RestorePlan, RestoreStamp};
+use quorate_state::{ClusterVersion, Command, ImageSource, Machine, RestoreImage, RestorePlan, RestoreStamp};
 
 /// The number of registers that are written per flush. With this number, even a batch of maximum-size values stays
 /// within the register file's limit.
@@ -181,11 +181,10 @@ impl SeedState {
     }
 }
 
-/// Returns the lowest cluster version that supports everything in the backup. An etcd snapshot has no Quorate origin
-/// metadata, but it can have users.
+/// Returns the lowest cluster version that supports everything in the backup, but at least the floor.
 fn required_version(extension: &BackupExtension) -> Result<ClusterVersion> {
     let (major, minor) = extension.origin.as_ref().map_or((0, 0), |origin| (origin.major, origin.minor));
-    Ok(ClusterVersion::new(major.try_into()?, minor.try_into()?).max(Feature::Authentication.since()))
+    Ok(ClusterVersion::new(major.try_into()?, minor.try_into()?).max(ClusterVersion::FLOOR))
 }
 
 /// Writes the registers. The counter in each register's version tag starts at the incarnation number, which is higher

@@ -3,10 +3,9 @@
 use anyhow::{Context, Result};
 use quorate_datadir::halted::HaltRecord;
 use quorate_datadir::layout;
-use quorate_datadir::start::{self, DirectoryState, IntactDirectory, OpenedDirectory, PermanentLoss, REPAIRS_MAX};
+use quorate_datadir::start::{self, DirectoryState, OpenedDirectory, PermanentLoss, REPAIRS_MAX};
 use quorate_log::OpenFile;
 use quorate_raft::types::{MemberId, Membership};
-use quorate_state::Machine;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -78,11 +77,13 @@ impl DirectoryOpener<'_> {
             let dir = args.dir();
             match spawn_blocking(move || start::examine(&dir, options)).await?? {
                 DirectoryState::New => {
-                    self.options.authenticator.check_flags(Machine::new().catalog().auth())?;
                     return bootstrap::create(args, &self.tls.peer, options, repair.reason).await;
                 }
                 DirectoryState::Intact(intact) => {
-                    self.check_flags(&intact).await?;
+                    let (own, recovered) = (MemberId(intact.files.owner.member_id), intact.log.recovered());
+                    placement::check_owner(args, own, recovered.newest_config())?;
+                    let checkpoint = intact.state.as_ref().map_or(0, |(_, machine)| machine.applied_index());
+                    self.options.authenticator.scan_log(&recovered.entries, checkpoint);
                     return Ok((spawn_blocking(|| intact.open()).await??, Membership::default()));
                 }
                 DirectoryState::DamagedLog { error, .. } if repairs == REPAIRS_MAX => {
@@ -101,15 +102,5 @@ impl DirectoryOpener<'_> {
             repair.reason.clear();
             repairs += 1;
         }
-    }
-
-    /// Fails if the flags do not suit the stored data.
-    async fn check_flags(&self, intact: &IntactDirectory) -> Result<()> {
-        let (own, recovered, empty) = (MemberId(intact.files.owner.member_id), intact.log.recovered(), Machine::new());
-        placement::check_owner(self.args, own, recovered.newest_config())?;
-        self.tls.check_upgrade(&intact.files.small.cluster_version, own, recovered).await?;
-        let machine = intact.state.as_ref().map_or(&empty, |(_, machine)| machine);
-        self.options.authenticator.scan_log(&recovered.entries, machine.applied_index());
-        self.options.authenticator.check_flags(machine.catalog().auth())
     }
 }

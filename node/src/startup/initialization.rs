@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_member::cluster_version::INITIAL_MEMBERS_WAIT_US;
 use quorate_raft::types::MemberId;
+use quorate_state::ClusterVersion;
 use tokio::time::{Instant, sleep};
 
 use crate::engine::handle::{Handle, INITIALIZATION_POLL};
@@ -12,21 +12,22 @@ use crate::features::founding;
 use crate::features::registers::Registers;
 use crate::transport::Local;
 
-/// The longest wait for the initial log entries while a leader is known. The limit is needed because a leader of
-/// release 0.1 writes these entries only after every member has started.
-const WAIT_MAX: Duration = Duration::from_micros(3 * INITIAL_MEMBERS_WAIT_US);
+/// The longest wait for the initial log entries once the cluster has a leader and a version. A peer that cannot publish
+/// its client URLs, or a full volume, must not keep this member from serving.
+const WAIT_MAX: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(handle: Handle, local: Arc<Local>, registers: Registers) {
-    let mut leaderless_at = Instant::now();
+    let mut writable_since = Instant::now();
     loop {
         let has_leader = handle.status().raft.leader.is_some();
-        if !has_leader {
-            leaderless_at = Instant::now();
+        let has_version = handle.overview().cluster_version() >= ClusterVersion::FLOOR;
+        if !has_leader || !has_version {
+            writable_since = Instant::now();
         }
         // A restored member has the other entries before it has a leader. Its first session tokens must carry the
         // founding ID too.
-        let can_finish = is_complete(&handle, &local, &registers) || leaderless_at.elapsed() >= WAIT_MAX;
-        if can_finish && (has_leader || !founding::is_missing(&handle)) {
+        let can_finish = is_complete(&handle, &local, &registers) || writable_since.elapsed() >= WAIT_MAX;
+        if has_version && can_finish && (has_leader || !founding::is_missing(&handle)) {
             break;
         }
         sleep(INITIALIZATION_POLL).await;
@@ -43,8 +44,6 @@ fn is_complete(handle: &Handle, local: &Local, registers: &Registers) -> bool {
     let config = &handle.status().raft.committed_config.config;
     let has_urls = |id: &MemberId| config.members.get(id).is_some_and(|info| !info.client_urls.is_empty());
     let mut connected = config.voters.iter().filter(|id| local.versions.of(**id).is_some());
-    // There is no separate check for the cluster version, because the first register epoch is written to the log after
-    // the first cluster version.
     let has_epoch = handle.overview().catalog().register_epoch().is_some() && registers.worker().epoch().number > 0;
     has_epoch && has_urls(&local.hello.member) && connected.all(has_urls)
 }

@@ -27,8 +27,8 @@ use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
 use quorate_datadir::etcd::EtcdutlOutput;
 use quorate_datadir::start::OpenedDirectory;
+use quorate_datadir::starts;
 use quorate_datadir::vote_promise::VotePromise;
-use quorate_datadir::{starts, versions};
 use quorate_member::objection::StartingPoint;
 use quorate_member::{BatchLimits, Member, MemberInput, MemberSettings, OWN_TOKENS, RequestTimeouts};
 use quorate_raft::settings::LeaseSettings;
@@ -48,7 +48,6 @@ use crate::engine::leader_watch::LeaderWatch;
 use crate::engine::log_thread;
 use crate::engine::stages::StageTimes;
 use crate::engine::status::KeyChanges;
-use crate::engine::upgrade_denials::UpgradeDenials;
 use crate::engine::waiters::Waiters;
 use crate::features::disk_check::{DiskCheck, checkpoint_for_peer};
 use crate::features::leases::LeaseService;
@@ -121,8 +120,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let check = origin.disk_check(&handle, &local, &worker, &peers_runtime)?;
     let registers = Registers::new(handle.clone(), local.clone(), worker);
     let holds = VoteHoldService::new(handle.clone(), local.clone())?;
-    let version_at_start = versions::kept(&shared.files.small.cluster_version)?.unwrap_or_default();
-    let load = LoadService::start(handle.clone(), local.clone(), version_at_start, !args.disable_load_accounting);
+    let load = LoadService::start(handle.clone(), local.clone(), !args.disable_load_accounting);
 
     // Send this input first, because the Raft core must know the checkpoint's position before it receives any peer
     // message.
@@ -131,7 +129,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     }
     etcdutl::answer_late_members(&handle, &local);
     serve_peers(listeners.peer, &local, &listeners.api.connections, handle.memory(), &peers_runtime)?;
-    let threads = Threads { args: &args, inbox: inbox.clone(), shared, ending, starting_point, version_at_start };
+    let threads = Threads { args: &args, inbox: inbox.clone(), shared, ending, starting_point };
     let threads = threads.start(member, inputs, peers, is_activated, opened.log, state, &at_start)?;
     start_services(&args, &handle, &local, &tls, &leases, &registers)?;
     tasks::spawn(wall_clock::follow(handle.clone(), options.authenticator.clone()));
@@ -139,7 +137,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     tracing::info!(member = %identity.member_id, cluster_id = format!("{:x}", identity.cluster_id), generation = identity.generation, "started");
     drop(listeners.waiting);
     let served = async {
-        let services = api::Services { leases, registers, holds, load, local };
+        let services = api::Services { leases, registers, holds, load };
         api::serve(handle, services, options, tls, listeners.api).await.context("serving ended")?;
         inbox.post(MemberInput::ClientsGone);
         std::future::pending::<Result<()>>().await
@@ -252,8 +250,6 @@ impl Origin<'_> {
         let (files, is_activated) = (self.opened.files.clone(), self.is_activated()?);
         let memory = Memory::open(&self.args.data_dir, self.args.quota_backend_bytes);
         memory.note_data(&state.view());
-        // The entry that raised the cluster version may be in the log only.
-        memory.note_cluster_version(versions::kept(&files.small.cluster_version)?.unwrap_or_default());
         memory.log_sizing();
         Ok(Shared::new(SharedParts {
             identity: Identity {
@@ -282,7 +278,6 @@ impl Origin<'_> {
             checkpoints,
             memory,
             fullness: disk::Fullness::default(),
-            upgrade_denials: UpgradeDenials::default(),
             compacting: tokio::sync::Notify::new(),
             ending: ending.clone(),
             initialized: tokio::sync::watch::Sender::new(false),
@@ -331,7 +326,7 @@ impl Origin<'_> {
             to: MemberId(0),
             token_hash: bootstrap::token_hash(self.args),
             // Announce the configured version limit as the highest supported version, so that every leader respects the
-            // limit, even a leader of an older release.
+            // limit.
             version: self.args.version_max(),
             peer_urls: self.args.initial_advertise_peer_urls.clone(),
         };
@@ -345,7 +340,7 @@ impl Origin<'_> {
             addresses: Mutex::default(),
             members: Mutex::new((newest.at, newest.config.clone())),
             identities: Identities::open(shared.files.small.peers.clone())?.with_own_starts(own_starts),
-            facts: ArcSwap::default(),
+            dataset_id: Mutex::default(),
             versions: Arc::default(),
             traffic: shared.traffic.clone(),
             peer_restarts: transport::PeerRestarts::default(),

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use quorate_datadir::files::MemberFiles;
 use quorate_member::MemberInput;
-use quorate_state::ClusterVersion;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::threads::RunningThreads;
@@ -91,9 +90,7 @@ pub(super) async fn until_the_end(
 
 /// Tells the peers why this member exits, if a disk error is the cause.
 async fn announce_disk_error(DiskCheck { shared, local, .. }: &DiskCheck) {
-    if let Some(why) = shared.disk.fatal_error.get()
-        && shared.state.overview().cluster_version() >= ClusterVersion::V0_7
-    {
+    if let Some(why) = shared.disk.fatal_error.get() {
         let _ = tokio::time::timeout(ANNOUNCES_WITHIN, transport::announce_exit(local, why)).await;
     }
 }

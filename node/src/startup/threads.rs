@@ -8,7 +8,7 @@ use quorate_datadir::ends::RENEW_EVERY;
 use quorate_member::Member;
 use quorate_member::objection::StartingPoint;
 use quorate_raft::types::SnapshotMeta;
-use quorate_state::{ClusterVersion, StateWriter};
+use quorate_state::StateWriter;
 
 use crate::config::args::Args;
 use crate::engine::apply::ApplyWorker;
@@ -28,7 +28,6 @@ pub(crate) struct Threads<'a> {
     pub shared: Arc<Shared>,
     pub ending: Arc<()>,
     pub starting_point: StartingPoint,
-    pub version_at_start: ClusterVersion,
 }
 
 /// The threads for which a stop waits.
@@ -99,7 +98,6 @@ impl Threads<'_> {
             shared: self.shared,
             is_activated,
             starting_point: self.starting_point,
-            version_at_start: self.version_at_start,
         };
         let ending = self.ending;
         let driver = spawn("driver", move || {

@@ -19,7 +19,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use quorate_member::sizing::{MEMORY_BYTES_MIN, MemberLimits, Sizing};
 use quorate_process::{locked, size};
-use quorate_state::{ClusterVersion, View};
+use quorate_state::View;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::SemaphorePermit;
 
@@ -46,7 +46,6 @@ const FREE_INODES_MIN: u64 = 16;
 /// The inputs of the sizing that come from the replicated state.
 #[derive(Clone, Copy, Default, Debug)]
 struct DataFacts {
-    cluster_version: ClusterVersion,
     size_bytes: u64,
     full_checkpoint_bytes: u64,
 }
@@ -160,13 +159,6 @@ impl Memory {
         self.growth_limit().min(self.sizing.load().data_by_memory)
     }
 
-    /// The limit that the data will have once the cluster version has risen, if that is lower than the current one.
-    pub(crate) fn data_limit_after_upgrade(&self) -> Option<u64> {
-        let data = locked(&self.data);
-        Some(self.sizing().final_growth_limit(data.size_bytes, data.full_checkpoint_bytes))
-            .filter(|bytes| *bytes < self.data_limit())
-    }
-
     /// Returns the largest snapshot that would fit, if members with more memory have grown the data beyond this
     /// member's quota. Loading a larger one would get the process killed, again after each restart.
     pub(crate) fn snapshot_bytes_max(&self, view: &View) -> Option<u64> {
@@ -192,13 +184,8 @@ impl Memory {
         self.volume_inodes().is_some_and(|(used, total)| total - used < FREE_INODES_MIN)
     }
 
-    pub(crate) fn note_cluster_version(&self, version: ClusterVersion) {
-        self.resize(|_, data| data.cluster_version = data.cluster_version.max(version));
-    }
-
     pub(crate) fn note_data(&self, view: &View) {
         self.resize(|_, data| {
-            data.cluster_version = data.cluster_version.max(view.cluster_version());
             (data.size_bytes, data.full_checkpoint_bytes) = (view.size_bytes(), view.full_run_bytes());
         });
     }
@@ -207,7 +194,7 @@ impl Memory {
         let mut data = locked(&self.data);
         let mut limits = self.sizing().limits;
         change(&mut limits, &mut data);
-        let limits = MemberLimits { quota_bytes: self.asked, cluster_version: data.cluster_version, ..limits };
+        let limits = MemberLimits { quota_bytes: self.asked, ..limits };
         let sizing = Sizing::of(limits, data.size_bytes);
         self.sizing.store(Arc::new(sizing));
         self.growth_limit.store(sizing.growth_limit(data.size_bytes, data.full_checkpoint_bytes), Ordering::Relaxed);
@@ -416,8 +403,8 @@ mod tests {
     }
 
     #[test]
-    fn only_the_limit_of_the_own_cgroup_raises_the_default_quota_and_only_at_version_0_6() {
-        let quota_mib = |limited: &str, version| {
+    fn only_the_limit_of_the_own_cgroup_raises_the_default_quota() {
+        let quota_mib = |limited: &str| {
             let files = [
                 ("proc/meminfo", "MemTotal: 16777216 kB\nMemAvailable: 16777216 kB\n"),
                 ("proc/self/cgroup", "0::/pods/member\n"),
@@ -427,13 +414,11 @@ mod tests {
             ];
             let root = machine(&files);
             let memory = Memory::open_at(root.path(), root.path(), 0);
-            memory.note_cluster_version(version);
             memory.sizing().data_by_memory / MIB
         };
-        assert_eq!(quota_mib("pods/member/memory.max", ClusterVersion::V0_6), 1800);
-        assert_eq!(quota_mib("pods/member/memory.max", ClusterVersion::V0_5), 1000);
-        assert_eq!(quota_mib("pods/memory.max", ClusterVersion::V0_6), 1000);
-        assert_eq!(quota_mib("pods/member/memory.high", ClusterVersion::V0_6), 1800);
+        assert_eq!(quota_mib("pods/member/memory.max"), 1800);
+        assert_eq!(quota_mib("pods/memory.max"), 1000);
+        assert_eq!(quota_mib("pods/member/memory.high"), 1800);
     }
 
     #[test]

@@ -18,7 +18,6 @@ mod roles;
 mod self_check;
 mod served;
 mod stream;
-mod upgrade;
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::BytesMut;
+use quorate_process::locked;
 use quorate_proto::quorate::v1::peer_contact::Failure;
 use quorate_raft::frame as envelope;
 use quorate_state::ClusterVersion;
@@ -29,6 +30,11 @@ const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(4);
 /// keeps it open, and otherwise opens another when it needs one.
 const UNUSED_TIMEOUT: Duration = Duration::from_mins(10);
 const ERROR_CHARS_MAX: usize = 400;
+/// Describes a peer whose release or `--max-cluster-version` is below the floor, which follows this text.
+pub(crate) const BELOW_FLOOR: &str = "does not support cluster version";
+/// What to do about such a peer.
+pub(crate) const BELOW_FLOOR_REMEDY: &str = "upgrade that member, or remove its --max-cluster-version. If the cluster itself \
+    is at an older version, first read docs/operate/upgrades.md#upgrade-from-before-07";
 /// Describes a pair of members of which only one uses TLS.
 pub(crate) const ONE_SIDED_TLS: &str = "only one of the two members uses TLS for its peers";
 
@@ -77,8 +83,6 @@ pub(super) async fn connect_link(local: &Arc<Local>, hello: &Hello) -> Result<We
 /// An accepted connection, and what the peer has said during the handshake.
 pub(super) struct Welcomed {
     pub stream: Stream,
-    /// Whether the peer will report how much it has received.
-    pub is_acknowledged: bool,
     /// Whether the peer knows that this member was removed.
     pub is_caller_removed: bool,
 }
@@ -124,7 +128,7 @@ pub(super) fn contact_error(error: &anyhow::Error) -> ContactError {
     let text = format!("{error:#}");
     let failure = if text.contains(ONE_SIDED_TLS) {
         Failure::Tls
-    } else if error.is::<RefusedByPeer>() {
+    } else if error.is::<RefusedByPeer>() || error.is::<PeerBelowFloor>() {
         Failure::Rejected
     } else if is_revoked || error.chain().filter_map(|cause| cause.downcast_ref()).any(is_of_rustls) {
         Failure::Tls
@@ -179,6 +183,10 @@ pub(super) fn tune(stream: &TcpStream) -> std::io::Result<()> {
 #[error("refused: {}", .0.why)]
 pub(super) struct RefusedByPeer(pub Refused);
 
+#[derive(Debug, thiserror::Error)]
+#[error("it {BELOW_FLOOR} {}", ClusterVersion::FLOOR)]
+struct PeerBelowFloor;
+
 async fn dial(url: &str, address: SocketAddr, peer_tls: &ListenerGroup, caller: Dialer<'_>) -> Result<Welcomed> {
     match introduced(url, address, peer_tls, peer_tls.mode, caller).await {
         // Fall back to plain text. A peer without TLS closes the connection instead of answering the ClientHello.
@@ -224,17 +232,18 @@ async fn introduced(
         }
     };
     write_frame(&mut stream, &Frame::Hello(Box::new(caller.hello.clone()))).await?;
-    let (mut is_acknowledged, mut is_caller_removed) = (false, false);
+    let mut is_acknowledged = false;
+    let mut is_caller_removed = false;
     loop {
         match (read_frame(&mut stream).await?, caller.local) {
-            (Frame::Welcome { refusal: None }, _) => {
-                return Ok(Welcomed { stream, is_acknowledged, is_caller_removed });
-            }
+            // A welcome has no version, but only a peer below the floor omits the acknowledgement before it.
+            (Frame::Welcome { refusal: None }, Some(_)) if !is_acknowledged => bail!(PeerBelowFloor),
+            (Frame::Welcome { refusal: None }, _) => return Ok(Welcomed { stream, is_caller_removed }),
             (Frame::Link(LinkMessage::Received { .. }), Some(_)) => is_acknowledged = true,
             (Frame::Link(LinkMessage::CallerRemoved), Some(_)) => is_caller_removed = true,
             (Frame::Welcome { refusal: Some(why) }, local) => {
                 for evidence in local.map(|local| objections(local, caller.hello)).unwrap_or_default() {
-                    // Older releases may have closed the connection.
+                    // The peer reads this only if it belongs to another cluster.
                     let _ = write_frame(&mut stream, &Frame::Identity(evidence)).await;
                 }
                 return Err(RefusedByPeer(why).into());
@@ -259,7 +268,7 @@ async fn introduced(
 fn objections(local: &Local, hello: &Hello) -> Vec<IdentityMessage> {
     let mut starts = local.identities.known_starts();
     starts.retain(|start| start.member == hello.to);
-    let dataset = local.facts.load().dataset_id.filter(|_| hello.version >= ClusterVersion::V0_7);
+    let dataset = *locked(&local.dataset_id);
     let starts = (!starts.is_empty()).then_some(IdentityMessage::KnownStarts(starts));
     starts.into_iter().chain(dataset.map(|id| IdentityMessage::Dataset { id })).collect()
 }

@@ -1,5 +1,4 @@
-//! Sends to the other members the requests with which reads delay transaction votes. Members do not support this kind
-//! of connection before cluster version 0.4.
+//! Sends to the other members the requests with which reads delay transaction votes.
 
 use std::sync::Arc;
 use std::time::Duration;

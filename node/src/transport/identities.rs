@@ -145,11 +145,11 @@ impl Identities {
     }
 
     /// Returns the process start that is recorded for this peer, if an extra request is needed to verify it. The
-    /// request is needed if the list of earlier starts in the hello does not reach back to the recorded start. Returns
-    /// `None` if the peer does not support the request.
+    /// request is needed if the list of earlier starts in the hello does not reach back to the recorded start. A peer
+    /// below the floor is not asked, because it is refused anyway.
     pub(crate) fn start_to_verify(&self, hello: &Hello) -> Option<Boot> {
         let known = self.seen.load().boots.get(&hello.member).copied();
-        known.filter(|known| hello.version >= ClusterVersion::V0_4 && is_beyond_lineage(*known, &hello.before))
+        known.filter(|known| hello.version >= ClusterVersion::FLOOR && is_beyond_lineage(*known, &hello.before))
     }
 
     /// Checks the process start in a peer's hello and records it durably. May block on the disk.

@@ -24,14 +24,14 @@ const WAITING_KIB_MAX: u32 = 64 << 10;
 const HANDLED_HERE_KIB_MAX: u32 = 32;
 
 /// Fails when the connection breaks, and returns `Ok` if its sender has abandoned it.
-pub(super) async fn receive(stream: Stream, local: &Local, hello: &Hello, is_acknowledged: bool) -> Result<()> {
+pub(super) async fn receive(stream: Stream, local: &Local, hello: &Hello) -> Result<()> {
     let (reader, writer) = tokio::io::split(local.traffic.of(hello.member).counted(stream));
     let (received, report_now) = (AtomicU64::new(0), Notify::new());
     let reader = InspectReader::new(reader, |bytes| _ = received.fetch_add(bytes.len() as u64, Ordering::Relaxed));
     tokio::select! {
         biased;
         ended = pass_on(reader, local, hello, &report_now) => ended.map(|never| match never {}),
-        () = report(writer, &received, &report_now), if is_acknowledged => Ok(()),
+        () = report(writer, &received, &report_now)  => Ok(()),
     }
 }
 

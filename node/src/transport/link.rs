@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use bytes::BytesMut;
+use quorate_member::MemberInput;
 use quorate_member::objection::REDIAL_US;
-use quorate_member::{MemberInput, is_stale_copy_refusal};
 use quorate_process::locked;
 use quorate_proto::quorate::v1::peer_contact::Failure;
 use quorate_raft::types::MemberId;
@@ -116,14 +116,13 @@ impl OutgoingLink {
             tracing::info!(%to, ?purpose, "cannot connect: {text}");
         }
         self.last_logged = text;
-        let refused = refused.filter(|refused| refused.halts || is_stale_copy_refusal(&refused.why))?;
+        let refused = refused.filter(|refused| refused.halts)?;
         Some(format!("member {to} says: {}", refused.why))
     }
 
     /// Sends the queued frames until the connection ends.
-    async fn serve(&mut self, Welcomed { stream, is_acknowledged, is_caller_removed }: Welcomed) {
+    async fn serve(&mut self, Welcomed { stream, is_caller_removed }: Welcomed) {
         let Hello { to, purpose, .. } = self.hello;
-        self.needs_proof &= is_acknowledged;
         self.note(self.needs_proof.then(|| (Failure::NoResponse, LOSES_DATA.to_owned())));
         // Keep etcd's wording for these messages, because third-party start-up scripts wait for one of them.
         if is_caller_removed {
@@ -135,7 +134,7 @@ impl OutgoingLink {
         // Discard any frames that the driver queued for the previous connection after that connection had ended.
         self.discard();
         let socket = Arc::new(SharedSocket::new(stream));
-        let Err(ended) = self.carry(&socket, is_acknowledged).await;
+        let Err(ended) = self.carry(&socket).await;
         self.line.stream.store(None);
         self.line.wants_ping.store(false, Ordering::Relaxed);
         let has_timed_out =
@@ -163,7 +162,7 @@ impl OutgoingLink {
         }
     }
 
-    async fn carry(&mut self, socket: &Arc<SharedSocket>, is_acknowledged: bool) -> Result<Infallible> {
+    async fn carry(&mut self, socket: &Arc<SharedSocket>) -> Result<Infallible> {
         let OutgoingLink { line, queued, needs_proof, hello, .. } = self;
         let (mut reader, mut writer) = tokio::io::split(line.traffic.counted(&**socket));
         let (received, must_prove) = (AtomicU64::new(0), *needs_proof);
@@ -201,7 +200,7 @@ impl OutgoingLink {
             biased;
             ended = writing => ended,
             ended = reading => ended,
-            ended = judging, if is_acknowledged => ended,
+            ended = judging => ended,
         }
     }
 }

@@ -15,7 +15,7 @@ use quorate_state::ClusterVersion;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-use super::dial::{ONE_SIDED_TLS, read_small_frame, tune, write_frame};
+use super::dial::{BELOW_FLOOR_REMEDY, ONE_SIDED_TLS, read_small_frame, tune, write_frame};
 use super::frame::{ConnectionPurpose, Frame, Hello, IdentityMessage, LinkMessage};
 use super::refusal_log::RefusalLog;
 use super::sightings::{PeerSighting, other_cluster_refusal};
@@ -141,11 +141,10 @@ async fn connection(
         slot.end_handshake();
         ensure!(slot.account().identify(), "the peer port has too many connections");
     }
-    if hello.purpose == ConnectionPurpose::Control && hello.version >= ClusterVersion::V0_4 {
+    if hello.purpose == ConnectionPurpose::Control {
         share_known_starts(&mut stream, local, hello.member).await?;
     }
-    let is_acknowledged = is_link && hello.version.min(local.hello.version) >= ClusterVersion::V0_7;
-    if is_acknowledged {
+    if is_link {
         write_frame(&mut stream, &Frame::Link(LinkMessage::Received { bytes: 0 })).await?;
         if locked(&local.members).1.removed.contains(&hello.member) {
             write_frame(&mut stream, &Frame::Link(LinkMessage::CallerRemoved)).await?;
@@ -173,7 +172,7 @@ async fn connection(
             let _known = is_control.then(|| local.versions.connected(hello.member, hello.version));
             // Report the end of both connections, because a dead leader's last message can follow the end of the other
             // one. An abandoned connection says nothing about its sender, which may have a new one.
-            let ended = inflow::receive(stream, local, &hello, is_acknowledged).await;
+            let ended = inflow::receive(stream, local, &hello).await;
             ended.inspect_err(|_| local.inbox.post(MemberInput::PeerGone { peer: hello.member }))
         }
     }
@@ -260,6 +259,15 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
     if hello.incarnation != own.incarnation {
         return Err(format!("incarnation {} is not {}", hello.incarnation, own.incarnation).into());
     }
+    if hello.version < ClusterVersion::FLOOR {
+        let (member, version) = (hello.member, hello.version);
+        local.traffic.sightings.note(clock::now(), PeerSighting::BelowFloor { member, version });
+        let floor = ClusterVersion::FLOOR;
+        return Err(format!(
+            "member {member} supports only cluster version {version}, and its peer needs {floor}: {BELOW_FLOOR_REMEDY}"
+        )
+        .into());
+    }
     if hello.purpose == ConnectionPurpose::Repair {
         // Skip the check of the data directory. A repair connection only reads, and its caller cannot report its
         // process generation because it cannot open its own log.
@@ -280,17 +288,7 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         let why = format!("this is member {}, not {}, which has moved or was replaced", own.member, hello.to);
         return Err(why.into());
     }
-    if let Some(required) =
-        local.facts.load().version_required_of(hello.member).filter(|needed| hello.version < *needed)
-    {
-        let (member, version) = (hello.member, hello.version);
-        local.traffic.sightings.note(clock::now(), PeerSighting::OlderFounder { member, version });
-        let remedy = "upgrade it, or raise its --max-cluster-version";
-        return Err(format!(
-            "the cluster began at version {required}, but the caller supports only {version}: {remedy}"
-        )
-        .into());
-    }
+
     if is_misplaced_copy(local, hello) {
         let why = format!("member {} is still connected, and the caller has another member's address", hello.member);
         return Err(why.into());

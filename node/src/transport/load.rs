@@ -1,5 +1,4 @@
-//! Asks other members for their load summaries and their state. Members before release 0.4 do not support this kind of
-//! connection.
+//! Asks other members for their load summaries and their state.
 
 use std::sync::Arc;
 use std::time::Duration;

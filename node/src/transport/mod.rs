@@ -44,10 +44,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwapOption;
 use bytes::{Bytes, BytesMut};
 use quorate_datadir::checkpoints::Snapshots;
-use quorate_member::cluster_version::AdmissionFacts;
 use quorate_member::{ForwardRefusal, MemberInput, PeerMessage, PeerVersions};
 use quorate_process::locked;
 use quorate_raft::types::{ConfigId, Index, MemberId, Membership, Term, Time};
@@ -59,7 +58,7 @@ pub(crate) use checks::ask_check;
 pub(crate) use contact::{HAS_EXITED, PEER_SILENT_MS_MAX};
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) use dial::read_frame;
-pub(crate) use dial::{ONE_SIDED_TLS, ask_members, is_running};
+pub(crate) use dial::{BELOW_FLOOR, BELOW_FLOOR_REMEDY, ONE_SIDED_TLS, ask_members, is_running};
 pub use frame::{ConnectionPurpose, Frame, Hello};
 use frame::{FRAME_HEADER_BYTES, LinkMessage};
 pub(crate) use handlers::PeerHandlers;
@@ -113,7 +112,8 @@ pub(crate) struct LocalParts {
     /// The newest committed configuration, which is sent to joining members.
     pub members: Mutex<(ConfigId, Arc<Membership>)>,
     pub identities: Identities,
-    pub facts: ArcSwap<AdmissionFacts>,
+    /// The ID of this member's data, which it presents to a member of another cluster.
+    pub dataset_id: Mutex<Option<u64>>,
     pub versions: Arc<ConnectedVersions>,
     pub traffic: Arc<Traffic>,
     /// Tracks which process of each peer has connected, to detect restarts.
@@ -283,17 +283,9 @@ impl Peers {
         }
     }
 
-    /// Tells the connections what they must know to judge a peer.
-    pub(crate) fn set_facts(&self, facts: AdmissionFacts) {
-        if **self.local.facts.load() != facts {
-            self.local.facts.store(Arc::new(facts));
-        }
-    }
-
-    /// Whether a peer may be unable to read this member's entries.
-    fn may_be_too_old(&self, id: MemberId) -> bool {
-        let required = self.local.facts.load().version_required_of(id);
-        required.is_some() && self.local.versions.of(id) < required
+    /// Tells the connections which dataset ID to present to a member of another cluster.
+    pub(crate) fn set_dataset_id(&self, id: Option<u64>) {
+        *locked(&self.local.dataset_id) = id;
     }
 
     /// Pings the unused connections, and returns the peers that entries and forwarded writes cannot reach.
@@ -343,14 +335,8 @@ impl Peers {
     /// dropped messages.
     pub(crate) fn flush(&mut self) -> Vec<MemberInput> {
         let mut unsent = Vec::new();
-        let has_appends = self.peers.iter().filter(|(_, peer)| !peer.appends.is_empty()).map(|(to, _)| *to);
-        let withheld = Vec::from_iter(has_appends.filter(|to| self.may_be_too_old(*to)));
         for (to, peer) in &mut self.peers {
             let to = *to;
-            if withheld.contains(&to) {
-                peer.appends.clear();
-                unsent.push(MemberInput::Dropped { to });
-            }
             if !(peer.appends.is_empty() && peer.control_msgs.is_empty() && peer.forwards.is_empty()) {
                 peer.used = crate::system::clock::now();
             }
@@ -383,16 +369,10 @@ impl Peers {
 
     /// Queues a message, which is sent by the next [`Peers::flush`].
     pub(crate) fn post(&mut self, to: MemberId, message: PeerMessage) {
-        let version = self.local.versions.of(to);
         let peer = self.peer(to);
         match message {
             // A forwarded write can be as large as a log entry, so it uses the bulk connection.
             PeerMessage::Forward { .. } => peer.forwards.push(message),
-            PeerMessage::ForwardRefused { number, term, refusal } => {
-                let refusal = refusal.for_version(version);
-                let message = PeerMessage::ForwardRefused { number, term, refusal };
-                peer.posted.push(Frame::Peer(message));
-            }
             message => peer.posted.push(Frame::Peer(message)),
         }
     }
@@ -401,9 +381,6 @@ impl Peers {
     /// receiver drops its previous connection when it accepts a new connection, so two concurrent transfers would keep
     /// interrupting each other and never finish.
     pub(crate) fn send_snapshot(&mut self, to: MemberId, term: Term) {
-        if self.may_be_too_old(to) {
-            return self.local.inbox.post(MemberInput::SnapshotSent { to, index: NO_SNAPSHOT, ok: false });
-        }
         let local = self.local.clone();
         let sending = self.runtime.spawn(async move {
             let (index, result) = snapshots::send(&local, to, term).await;

@@ -1,8 +1,7 @@
 //! Decides whether a connection has stopped carrying data. No I/O.
 //!
-//! TCP cannot tell, because a proxy acknowledges data that it never passes on. From cluster version 0.7, the receiver
-//! of a control or bulk connection therefore reports how many bytes it has read. Parts of a frame count, so a slow link
-//! makes progress too.
+//! TCP cannot tell, because a proxy acknowledges data that it never passes on. The receiver of a control or bulk
+//! connection therefore reports how many bytes it has read. Parts of a frame count, so a slow link makes progress too.
 //!
 //! Time is counted in ticks of the connection's own task. A process that was paused thus reads the waiting reports
 //! before it judges them to be missing.

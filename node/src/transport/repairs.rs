@@ -55,7 +55,7 @@ pub(crate) async fn offer_entries(
     has_more
 }
 
-/// Fetches the checkpoint of the member at `url`, if it reaches `index_min`. This needs cluster version 0.7.
+/// Fetches the checkpoint of the member at `url`, if it reaches `index_min`.
 pub(crate) async fn ask_checkpoint(
     url: &str,
     peer_tls: &ListenerGroup,
@@ -87,8 +87,7 @@ async fn ask_entries(url: &str, peer_tls: &ListenerGroup, hello: &Hello, range: 
     Ok(entries)
 }
 
-/// Tells the reachable peers which disk error ends this process, so that they can report it. This needs cluster version
-/// 0.7.
+/// Tells the reachable peers which disk error ends this process, so that they can report it.
 pub(crate) async fn announce_exit(local: &Local, why: &str) {
     let (_, config) = locked(&local.members).clone();
     let hello = &Hello { purpose: ConnectionPurpose::Repair, ..local.hello.clone() };

@@ -10,7 +10,7 @@ use quorate_state::ClusterVersion;
 /// A sighting is reported once it has been repeated for this long. An address can have a new owner for a moment before
 /// its name is updated.
 const REPORT_AFTER_US: u64 = 2_000_000;
-/// A sighting ends after this long without a repetition. Releases before 0.6 call again after 3 s.
+/// A sighting ends after this long without a repetition. A caller below the floor can pause for 3 s.
 const FORGET_AFTER_US: u64 = 5_000_000;
 const REMEMBERED_MAX: usize = 16;
 
@@ -22,8 +22,8 @@ pub(crate) enum PeerSighting {
     Callee { urls: Vec<String> },
     /// A member of another cluster runs at an address in `--initial-cluster`.
     Listed { urls: Vec<String> },
-    /// An initial member that has never joined supports only `version`, which is below the cluster version.
-    OlderFounder { member: MemberId, version: ClusterVersion },
+    /// A member supports only `version`, which is below [`ClusterVersion::FLOOR`].
+    BelowFloor { member: MemberId, version: ClusterVersion },
 }
 
 /// The text with which a member refuses a caller of another cluster.

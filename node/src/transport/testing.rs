@@ -62,7 +62,7 @@ pub(crate) fn local(member: &CheckpointedMember, inbox: Inbox) -> Local {
         addresses: Mutex::default(),
         members: Mutex::default(),
         identities: Identities::open(SmallFiles::of(&DiskPath::real(&member.dir)).peers).expect("nothing there yet"),
-        facts: ArcSwap::default(),
+        dataset_id: Mutex::default(),
         versions: Arc::default(),
         traffic: Arc::default(),
         peer_restarts: PeerRestarts::default(),

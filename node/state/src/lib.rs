@@ -56,8 +56,8 @@
 //!
 //! # Versions of the program
 //!
-//! A command that an earlier release cannot apply is refused until all members have agreed on a version that supports
-//! it; see [`cluster_version`].
+//! The result of an entry depends on the cluster version at which it is applied, so that an old log replays to the state
+//! that it first produced; see [`ClusterVersion`].
 //!
 //! # Leases
 //!
@@ -105,7 +105,7 @@ pub mod view;
 pub use live::{PublishedState, StateReader, StateTurn, StateWriter};
 pub use machine::{Applied, Machine, RestoredMachine};
 pub use model::auth::{AuthCommand, Caller, KeyAccess};
-pub use model::cluster_version::{ClusterVersion, Feature};
+pub use model::cluster_version::ClusterVersion;
 pub use model::codec::DecodeError;
 pub use model::command::Command;
 pub use model::command::pending_write::{PendingWrite, WriteDecision};

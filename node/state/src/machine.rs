@@ -242,6 +242,11 @@ impl Machine {
         state.install(image, plan)?;
         Ok(Machine::of(state))
     }
+
+    /// Returns an empty state at the cluster version `version`, for tests. The log of a real cluster begins at 0.0.
+    pub fn empty_at(version: ClusterVersion) -> Machine {
+        Machine::of(State { cluster_version: version, ..State::new() })
+    }
 }
 
 impl<S: Store> Machine<S> {

@@ -61,10 +61,7 @@ async fn a_compaction_writes_a_base_run_from_which_a_killed_member_recovers_its_
     // A member that is sized for 128 MiB tolerates 32 MiB of obsolete data.
     cluster.run_under(0, "new", "ulimit -c 0; ulimit -d 262144", Stdio::null());
     let member = &cluster.members[0];
-    until("the version rises", || async {
-        member.status().await.filter(|status| status.cluster_version.as_str() > "0.5")
-    })
-    .await;
+    until("the version rises", || async { member.status().await.filter(|status| status.ready) }).await;
     member.put_surely("unchanged", "only in the base run").await;
     member.put_surely("deleted", "after the compaction revision").await;
     let large = "x".repeat(1_400_000);
@@ -113,10 +110,7 @@ fn flip_last_byte(run: &Path) {
 async fn an_idle_member_rewrites_a_damaged_checkpoint_and_restarts_from_it() {
     let mut cluster = Cluster::start(1, &["--snapshot-count=1", "--audit-interval=0s", "--scrub-interval=1"]);
     let member = &cluster.members[0];
-    until("the version rises", || async {
-        member.status().await.filter(|status| status.cluster_version.as_str() > "0.5")
-    })
-    .await;
+    until("the version rises", || async { member.status().await.filter(|status| status.ready) }).await;
     until("the first checkpoint is written", || async { runs(member, "whole").pop() }).await;
     member.put_surely("key", "value").await;
     await_checkpoint(member).await;

@@ -57,12 +57,3 @@ async fn the_corrupt_alarm_stops_all_writes_until_it_is_disarmed() {
     assert_eq!(corrupt_alarm(member, "DEACTIVATE", id).await["alarms"], listed);
     assert_eq!(post(member, "kv/put", &retried, key).await.status(), 200);
 }
-
-#[tokio::test]
-async fn the_corrupt_alarm_requires_cluster_version_0_3() {
-    let cluster = Cluster::start(1, &["--max-cluster-version=0.2"]);
-    cluster.members[0].put_surely("a", "x").await;
-    let refused = corrupt_alarm(&cluster.members[0], "ACTIVATE", 0).await;
-    assert!(refused["message"].to_string().contains("0.3"), "{refused}");
-    cluster.members[0].put("a", "y").await.expect("nothing changed");
-}

@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::{AuthRoleAddRequest, MemberAddRequest, MemberRemoveRequest};
+use quorate_state::ClusterVersion;
 use quorate_testbed::initial_cluster;
 
 use crate::common::{Cluster, http, until};
@@ -24,7 +25,7 @@ async fn run_alone(cluster: &mut Cluster, at: usize) {
 }
 
 #[tokio::test]
-async fn a_majority_of_the_initial_members_has_every_feature_and_refuses_an_older_one() {
+async fn a_majority_of_the_initial_members_has_every_feature_and_admits_a_late_one_of_the_previous_version() {
     let mut cluster = Cluster::unstarted(3, &[]);
     (0..2).for_each(|at| cluster.run(at, "new"));
     cluster.members[0].put_surely("k", "v").await;
@@ -32,16 +33,10 @@ async fn a_majority_of_the_initial_members_has_every_feature_and_refuses_an_olde
     let added = auth.role_add(AuthRoleAddRequest { name: "first".into() }).await;
     assert!(!added.is_err_and(|error| error.message().contains("cluster version")));
 
-    cluster.flags.push("--max-cluster-version=0.5".to_owned());
-    cluster.run(2, "new");
-    await_log(&cluster, 2, "the cluster began at version 0.6, but the caller supports only 0.5: upgrade it").await;
-    let found = cluster.members[0].await_first_finding("PeerRejected").await;
-    assert_eq!((found.member.as_str(), found.remedy.starts_with("upgrade m2")), ("m2", true), "{found:?}");
-    assert_eq!(cluster.members[2].status().await.unwrap().last_index, 0);
-
-    cluster.flags.clear();
+    cluster.flags.push(format!("--max-cluster-version={}", ClusterVersion::FLOOR));
     cluster.run(2, "new");
     cluster.await_count(2, 1).await;
+    assert_eq!(cluster.members[2].status().await.unwrap().cluster_version, ClusterVersion::FLOOR.to_string());
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
+use bytes::Bytes;
 use futures::{StreamExt, stream};
 use quorate_proto::etcdserverpb as etcd;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -16,6 +17,7 @@ use quorate_proto::quorate::v1::replica_demote_request::Successor;
 use quorate_proto::quorate::v1::replica_promote_request::Proof;
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
+use quorate_state::{ClusterVersion, Command, Machine, RestoreCommand};
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
@@ -55,9 +57,18 @@ async fn try_copy(from: &Member, to: &Member, discard_revision: Option<i64>) -> 
     let snapshot = ArchiveClient::new(from.client_channel()).snapshot(pb::ArchiveSnapshotRequest {}).await;
     let messages: Vec<_> = snapshot.unwrap().into_inner().map(Result::unwrap).collect().await;
     let pb::LogHistory { cluster_id, incarnation, dataset_id } = messages[0].history.unwrap();
-    let source = Some(pb::ReplicaSource { kind: 0, cluster_id, incarnation, dataset_id });
-    service(to).follow(pb::ReplicaFollowRequest { source, discard_revision, ..Default::default() }).await.unwrap();
     let data = messages.iter().flat_map(|message| message.chunk.iter().copied()).collect();
+    seed(to, pb::ReplicaSource { kind: 0, cluster_id, incarnation, dataset_id }, data, discard_revision).await
+}
+
+async fn seed(
+    to: &Member,
+    source: pb::ReplicaSource,
+    data: Bytes,
+    discard_revision: Option<i64>,
+) -> Result<(), Status> {
+    let source = Some(source);
+    service(to).follow(pb::ReplicaFollowRequest { source, discard_revision, ..Default::default() }).await.unwrap();
     let part = pb::ReplicaSeedRequest { source, upload: 1, ..Default::default() };
     service(to).seed(pb::ReplicaSeedRequest { data, ..part.clone() }).await?;
     service(to).seed(pb::ReplicaSeedRequest { number: 1, install: true, ..part }).await.map(drop)
@@ -171,17 +182,21 @@ async fn clients_continue_or_get_a_specific_error_at_each_step_of_a_switchover()
     assert_eq!(new.put("key", "3").await.unwrap(), before + 2);
 }
 
-/// Neither etcd nor a cluster at version 0.4 has a founding ID, so the replica has none after it has copied such a
+/// Neither etcd nor the archive of a cluster at version 0.4 has a founding ID, so the replica has none after it has copied such a
 /// source.
 #[tokio::test]
 async fn a_token_from_before_the_copy_is_reported_as_lost_if_the_source_has_no_founding_id() {
-    let (source, replica) = (Cluster::start(1, &["--max-cluster-version=0.4"]), Cluster::start(1, &[]));
-    let (from, to) = (&source.members[0], &replica.members[0]);
-    from.put_surely("key", "1").await;
+    let mut source = Machine::empty_at(ClusterVersion::new(0, 4));
+    source.apply(1, 1, Some(&Command::Restore(RestoreCommand::Identify { dataset_id: 7 }))).outcome.unwrap();
+    let identity =
+        pb::ReplicaSource { kind: 0, cluster_id: 1, incarnation: source.catalog().incarnation(), dataset_id: 7 };
+    let data = source.view().snapshot_chunks(&[]).flatten().collect();
+    let replica = Cluster::start(1, &[]);
+    let to = &replica.members[0];
     to.put_surely("key", "discarded").await;
     let written = to.kv().put(put_request("key", "discarded")).await.unwrap();
     let token = written.metadata().get("quorate-session").unwrap().to_str().unwrap();
-    copy(from, to, Some(status(to).await.revision)).await;
+    seed(to, identity, data, Some(status(to).await.revision)).await.unwrap();
     assert_refused(read_after(to, token).await, Code::FailedPrecondition, "RESTORED");
     let put = with_headers(put_request("key", "2"), &[("quorate-session", token)]);
     assert_refused(to.kv().put(put).await, Code::FailedPrecondition, "RESTORED");
@@ -189,7 +204,7 @@ async fn a_token_from_before_the_copy_is_reported_as_lost_if_the_source_has_no_f
 
 #[tokio::test]
 async fn a_replica_appends_no_entry_that_members_of_its_cluster_version_cannot_decode() {
-    let [mut source, replica] = [(); 2].map(|()| Cluster::start(1, &["--max-cluster-version=0.4"]));
+    let [mut source, replica] = [(); 2].map(|()| Cluster::start(1, &["--max-cluster-version=0.7"]));
     let (from, to) = (&source.members[0], &replica.members[0]);
     from.put_surely("key", "1").await;
     let role = etcd::AuthRoleAddRequest { name: "role".into() };
@@ -202,7 +217,7 @@ async fn a_replica_appends_no_entry_that_members_of_its_cluster_version_cannot_d
     source.run(0, "new");
     let from = &source.members[0];
     until("the version rises", || async {
-        from.status().await.filter(|status| status.cluster_version.as_str() > "0.4")
+        from.status().await.filter(|status| status.cluster_version.as_str() > "0.7")
     })
     .await;
     let put = with_headers(put_request("key", "2"), &[("x-quorate-actor", "a-named-person")]);
@@ -223,7 +238,7 @@ async fn a_replica_appends_no_entry_that_members_of_its_cluster_version_cannot_d
 
 #[tokio::test]
 async fn a_replica_appends_no_part_of_a_seed_from_a_higher_cluster_version() {
-    let (source, mut replica) = (Cluster::start(1, &[]), Cluster::start(1, &["--max-cluster-version=0.5"]));
+    let (source, mut replica) = (Cluster::start(1, &[]), Cluster::start(1, &["--max-cluster-version=0.7"]));
     let from = &source.members[0];
     from.put_surely("key", "a-value-of-the-source").await;
     replica.leader().await;
@@ -235,7 +250,7 @@ async fn a_replica_appends_no_part_of_a_seed_from_a_higher_cluster_version() {
     replica.flags.clear();
     replica.run(0, "new");
     let to = &replica.members[0];
-    until("the version rises", || async { to.status().await.filter(|status| status.cluster_version.as_str() > "0.5") })
+    until("the version rises", || async { to.status().await.filter(|status| status.cluster_version.as_str() > "0.7") })
         .await;
     copy(from, to, None).await;
     assert!(log_contains(&replica, "a-value-of-the-source"));

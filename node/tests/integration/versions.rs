@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use crate::common::{Cluster, until, with_headers};
 use quorate_log::{DiskDirectory, DiskPath, Log, Options};
-use quorate_member::cluster_version::FIRST_RELEASE;
 use quorate_proto::admin::v1::{ConfigureRequest, TransferLeaderRequest};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -100,7 +99,7 @@ async fn a_new_cluster_serves_every_feature_from_its_first_request() {
         .unwrap_or_else(|status| panic!("{started} of {count}: {status}"));
         let listed = list.into_inner().members.into_iter().filter(|member| !member.client_ur_ls.is_empty());
         assert_eq!(listed.count(), started);
-        let version = if started == count { ClusterVersion::SUPPORTED } else { ClusterVersion::V0_6 };
+        let version = if started == count { ClusterVersion::SUPPORTED } else { ClusterVersion::FLOOR };
         assert_eq!(member.status().await.expect("it runs").cluster_version, version.to_string());
     }
 }
@@ -109,18 +108,18 @@ async fn a_new_cluster_serves_every_feature_from_its_first_request() {
 async fn max_cluster_version_on_one_member_caps_the_cluster_version_without_lowering_it() {
     let mut cluster = Cluster::unstarted(3, &[]);
     let run_held = |cluster: &mut Cluster| {
-        cluster.flags = vec!["--max-cluster-version=0.1".to_owned()];
+        cluster.flags = vec!["--max-cluster-version=0.7".to_owned()];
         cluster.run(0, "new");
         cluster.flags.clear();
     };
     run_held(&mut cluster);
     (1..3).for_each(|at| cluster.run(at, "new"));
-    await_version(&cluster, FIRST_RELEASE).await;
+    await_version(&cluster, ClusterVersion::FLOOR).await;
     let assert_held = async |cluster: &Cluster| {
         // Wait for several checks, since a leader re-evaluates the cluster version twice a second.
         tokio::time::sleep(std::time::Duration::from_millis(1_500)).await;
         cluster.members[1].put_surely("k", "v").await;
-        assert_eq!(cluster.members[1].status().await.expect("it runs").cluster_version, "0.1");
+        assert_eq!(cluster.members[1].status().await.expect("it runs").cluster_version, "0.7");
     };
     for at in [0, 1] {
         let to = cluster.members[at].status().await.expect("it runs").member_id;

@@ -128,8 +128,8 @@ pub use model::report::{BelowFloor, Blocked, Decision, Operation, Plan, PlannedS
 pub use model::step::{Eviction, MemberStep, ObjectStep, RecordFor, Step, StepName};
 pub use participants::{FoundParticipant, Standing, cas_by_cluster};
 pub use planner::plan;
+pub use quorate_member::ClusterVersion;
 pub use quorate_member::health::NEARLY_FULL_PERCENT;
-pub use quorate_member::sizing::ClusterVersion;
 pub use status::{StatusInput, shown, status};
 pub use view::budget_floor;
 

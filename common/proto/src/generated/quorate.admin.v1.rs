@@ -40,10 +40,10 @@ pub struct Progress {
     pub active: bool,
     #[prost(bool, tag = "5")]
     pub snapshotting: bool,
-    /// size of the leader's entries that it lacks; older leaders omit this
+    /// size of the leader's entries that it lacks
     #[prost(uint64, optional, tag = "6")]
     pub behind_bytes: ::core::option::Option<u64>,
-    /// age of the oldest entry that it lacks; older leaders omit this
+    /// age of the oldest entry that it lacks
     #[prost(uint64, optional, tag = "7")]
     pub behind_ms: ::core::option::Option<u64>,
 }
@@ -303,7 +303,7 @@ pub struct TlsPlane {
     /// seconds since 1970
     #[prost(int64, tag = "5")]
     pub not_after: i64,
-    /// seconds since 1970; 0 from older members
+    /// seconds since 1970
     #[prost(int64, tag = "6")]
     pub not_before: i64,
 }

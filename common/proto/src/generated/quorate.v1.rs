@@ -83,8 +83,6 @@ pub struct ClusterFinding {
     pub remedy: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
     pub since_ms: u64,
-    /// Members before release 0.6 do not report the remaining fields.
-    ///
     /// the finding may end without a repair
     #[prost(bool, tag = "7")]
     pub advises_waiting: bool,
@@ -191,8 +189,6 @@ pub struct MemberState {
         i64,
         ::prost::alloc::string::String,
     >,
-    /// Members before release 0.6 do not report the remaining fields.
-    ///
     /// the member's wall clock
     #[prost(uint64, tag = "19")]
     pub time_ms: u64,
@@ -426,8 +422,7 @@ pub mod diagnostics_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Explains the state of a cluster. The member that receives a call asks the others, so no call needs a quorum. UNIMPLEMENTED on
-    /// members before release 0.5.
+    /// Explains the state of a cluster. The member that receives a call asks the others, so no call needs a quorum.
     #[derive(Debug, Clone)]
     pub struct DiagnosticsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -585,8 +580,7 @@ pub mod diagnostics_server {
             tonic::Status,
         >;
     }
-    /// Explains the state of a cluster. The member that receives a call asks the others, so no call needs a quorum. UNIMPLEMENTED on
-    /// members before release 0.5.
+    /// Explains the state of a cluster. The member that receives a call asks the others, so no call needs a quorum.
     #[derive(Debug)]
     pub struct DiagnosticsServer<T> {
         inner: Arc<T>,
@@ -1050,7 +1044,7 @@ pub mod archive_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Reads the replicated state and the committed log for point-in-time restore. Any member that can reach a quorum answers.
-    /// With authentication, the caller needs the root role. UNIMPLEMENTED below cluster version 0.2.
+    /// With authentication, the caller needs the root role.
     #[derive(Debug, Clone)]
     pub struct ArchiveClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1262,7 +1256,7 @@ pub mod archive_server {
         >;
     }
     /// Reads the replicated state and the committed log for point-in-time restore. Any member that can reach a quorum answers.
-    /// With authentication, the caller needs the root role. UNIMPLEMENTED below cluster version 0.2.
+    /// With authentication, the caller needs the root role.
     #[derive(Debug)]
     pub struct ArchiveServer<T> {
         inner: Arc<T>,
@@ -1530,7 +1524,7 @@ pub mod history_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Lists past changes of keys with their time and user. UNIMPLEMENTED on members before release 0.4.
+    /// Lists past changes of keys with their time and user.
     #[derive(Debug, Clone)]
     pub struct HistoryClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1660,7 +1654,7 @@ pub mod history_server {
             request: tonic::Request<super::ChangesRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangesResponse>, tonic::Status>;
     }
-    /// Lists past changes of keys with their time and user. UNIMPLEMENTED on members before release 0.4.
+    /// Lists past changes of keys with their time and user.
     #[derive(Debug)]
     pub struct HistoryServer<T> {
         inner: Arc<T>,
@@ -2251,7 +2245,7 @@ pub mod replica_client {
     use tonic::codegen::http::Uri;
     /// Makes a cluster a read-only replica of a source, and moves the primary role between clusters. A follower process reads the source
     /// and calls Follow, Seed and Apply on the replica. Every call is safe to retry, and duplicate or stale followers are harmless.
-    /// The client and admin ports both serve it; on the client port, the caller needs the root role. UNIMPLEMENTED below cluster version 0.4.
+    /// The client and admin ports both serve it; on the client port, the caller needs the root role.
     #[derive(Debug, Clone)]
     pub struct ReplicaClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2587,7 +2581,7 @@ pub mod replica_server {
     }
     /// Makes a cluster a read-only replica of a source, and moves the primary role between clusters. A follower process reads the source
     /// and calls Follow, Seed and Apply on the replica. Every call is safe to retry, and duplicate or stale followers are harmless.
-    /// The client and admin ports both serve it; on the client port, the caller needs the root role. UNIMPLEMENTED below cluster version 0.4.
+    /// The client and admin ports both serve it; on the client port, the caller needs the root role.
     #[derive(Debug)]
     pub struct ReplicaServer<T> {
         inner: Arc<T>,
@@ -3067,7 +3061,7 @@ pub mod replica_server {
 /// One participant's part of a transaction. It can name only single keys, without leases. Reads and compares see the state before the transaction.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Share {
-    /// The name in the coordinating cluster's setting `participant/<name>`. Since 0.4, an empty name means the coordinating
+    /// The name in the coordinating cluster's setting `participant/<name>`. An empty name means the coordinating
     /// cluster. Such a share is appended to any share that names that cluster.
     #[prost(string, tag = "1")]
     pub participant: ::prost::alloc::string::String,
@@ -3109,7 +3103,7 @@ pub struct Transaction {
     #[prost(message, optional, tag = "6")]
     pub abort_cause: ::core::option::Option<AbortCause>,
     /// The decision is to commit, whether or not the participants have applied it. The state PREPARED alone does not tell,
-    /// because it is a decision only in two-phase commit. Members older than 0.4 never set this field.
+    /// because it is a decision only in two-phase commit.
     #[prost(bool, tag = "7")]
     pub commit_decided: bool,
 }
@@ -3222,7 +3216,7 @@ pub struct ParticipantResult {
     #[prost(message, repeated, tag = "3")]
     pub kvs: ::prost::alloc::vec::Vec<super::super::mvccpb::KeyValue>,
     /// A token for the header quorate-session: a read in the participant's cluster that sends it sees this transaction. Empty
-    /// unless the transaction commits and that cluster has version 0.2 or later.
+    /// unless the transaction commits.
     #[prost(string, tag = "4")]
     pub session: ::prost::alloc::string::String,
     /// From Get and Resolve only: the participant's operations, while the transaction is open or if the participant was abandoned.
@@ -3359,11 +3353,11 @@ pub struct PrepareRequest {
     /// The roles that the caller of Execute has in the coordinating cluster. Empty without authentication.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub caller_roles: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Other participants have not voted yet, and the coordinator understands the response `deferred`. Since 0.4.
+    /// Other participants have not voted yet, and the coordinator understands the response `deferred`.
     #[prost(bool, tag = "8")]
     pub may_defer: bool,
     /// All participants, including this one. A participant that stores them can name the others when an administrator resolves the
-    /// transaction without its coordinator. Since 0.6.
+    /// transaction without its coordinator.
     #[prost(message, repeated, tag = "9")]
     pub participants: ::prost::alloc::vec::Vec<NamedParticipant>,
 }
@@ -4564,7 +4558,7 @@ pub mod participant_client {
                 .insert(GrpcMethod::new("quorate.v1.Participant", "Fate"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reports what this cluster has recorded about a transaction, in either role. Changes nothing. Since 0.2.
+        /// Reports what this cluster has recorded about a transaction, in either role. Changes nothing.
         pub async fn inspect(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectRequest>,
@@ -4635,7 +4629,7 @@ pub mod participant_server {
             &self,
             request: tonic::Request<super::FateRequest>,
         ) -> std::result::Result<tonic::Response<super::FateResponse>, tonic::Status>;
-        /// Reports what this cluster has recorded about a transaction, in either role. Changes nothing. Since 0.2.
+        /// Reports what this cluster has recorded about a transaction, in either role. Changes nothing.
         async fn inspect(
             &self,
             request: tonic::Request<super::InspectRequest>,
@@ -5539,7 +5533,7 @@ pub struct StageRequest {
     /// a fragment of the backup's users and roles
     #[prost(bytes = "bytes", tag = "7")]
     pub auth: ::prost::bytes::Bytes,
-    /// if positive, grants the lease `upload` first, also under the CORRUPT alarm; needs cluster version 0.4
+    /// if positive, grants the lease `upload` first, also under the CORRUPT alarm
     #[prost(int64, tag = "8")]
     pub grant_ttl: i64,
     /// names the backup in the cluster's status; at most 1,024 bytes are kept
@@ -5554,7 +5548,7 @@ pub struct StageResponse {
     /// the parts of the backup that will not be restored
     #[prost(string, repeated, tag = "1")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// false if the cluster is below version 0.3 and has ignored auth
+    /// always true
     #[prost(bool, tag = "2")]
     pub accepts_auth: bool,
     /// for part 0; absent before release 0.4
@@ -5738,7 +5732,7 @@ pub mod restore_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Uploads one part of a backup. Clients see nothing of it before Install. UNIMPLEMENTED below cluster version 0.2.
+        /// Uploads one part of a backup. Clients see nothing of it before Install.
         pub async fn stage(
             &mut self,
             request: impl tonic::IntoRequest<super::StageRequest>,
@@ -5849,7 +5843,7 @@ pub mod restore_server {
     /// Generated trait containing gRPC methods that should be implemented for use with RestoreServer.
     #[async_trait]
     pub trait Restore: std::marker::Send + std::marker::Sync + 'static {
-        /// Uploads one part of a backup. Clients see nothing of it before Install. UNIMPLEMENTED below cluster version 0.2.
+        /// Uploads one part of a backup. Clients see nothing of it before Install.
         async fn stage(
             &self,
             request: tonic::Request<super::StageRequest>,
@@ -6510,7 +6504,7 @@ pub mod usage_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Reports which keys fill the store and which clients load it. Both calls work without a quorum, and their results cover only
-    /// the keys that the caller may read. UNIMPLEMENTED on members before release 0.4.
+    /// the keys that the caller may read.
     #[derive(Debug, Clone)]
     pub struct UsageClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6657,7 +6651,7 @@ pub mod usage_server {
         ) -> std::result::Result<tonic::Response<super::TopResponse>, tonic::Status>;
     }
     /// Reports which keys fill the store and which clients load it. Both calls work without a quorum, and their results cover only
-    /// the keys that the caller may read. UNIMPLEMENTED on members before release 0.4.
+    /// the keys that the caller may read.
     #[derive(Debug)]
     pub struct UsageServer<T> {
         inner: Arc<T>,
@@ -6971,7 +6965,7 @@ pub mod quotas_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Limits the resources that users and key prefixes may use in a cluster. Needs cluster version 0.4.
+    /// Limits the resources that users and key prefixes may use in a cluster.
     #[derive(Debug, Clone)]
     pub struct QuotasClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7190,7 +7184,7 @@ pub mod quotas_server {
             request: tonic::Request<super::HoldersRequest>,
         ) -> std::result::Result<tonic::Response<super::HoldersResponse>, tonic::Status>;
     }
-    /// Limits the resources that users and key prefixes may use in a cluster. Needs cluster version 0.4.
+    /// Limits the resources that users and key prefixes may use in a cluster.
     #[derive(Debug)]
     pub struct QuotasServer<T> {
         inner: Arc<T>,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_commit::TransactionId;
 use quorate_state::{
-    BeginTransaction, Command, Compare, CompareResult, CompareTarget, Feature, Fence, Guard, KeyRange, Put, Range,
+    BeginTransaction, Command, Compare, CompareResult, CompareTarget, Fence, Guard, KeyRange, Put, Range,
     TransactionCommand, Txn, TxnOp, View,
 };
 
@@ -44,7 +44,7 @@ fn holder(view: &View) -> Option<Fence> {
 
 impl Federation {
     pub(super) fn maybe_fenced(&mut self, begin: BeginTransaction, view: &View) -> TransactionCommand {
-        let is_fenced = self.rng.chance(400) && view.require(Feature::CombinedGuarantees).is_ok();
+        let is_fenced = self.rng.chance(400);
         let Some(fence) = holder(view).filter(|_| is_fenced) else { return TransactionCommand::Begin(begin) };
         self.count("fenced transactions");
         self.fenced.fences.push(fence.clone());

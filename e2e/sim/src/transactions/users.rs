@@ -12,7 +12,7 @@ use quorate_member::Proposal;
 use quorate_raft::types::Index;
 use quorate_state::auth::{AuthStore, KeyPermission, PasswordHash, ROOT};
 use quorate_state::{
-    Applied, AuthCommand, Caller, Command, Feature, KeyAccess, KeyRange, TransactionAnswer, TransactionCommand, View,
+    Applied, AuthCommand, Caller, Command, KeyAccess, KeyRange, TransactionAnswer, TransactionCommand, View,
 };
 
 use super::{ACCOUNT_PREFIX, CLUSTERS, place};
@@ -116,9 +116,6 @@ impl SimUsers {
     /// Returns the administrator's next commands, which may be lost or reordered.
     pub(super) fn administer(&mut self, view: &View, now: u64, rng: &mut Rng) -> Vec<AuthCommand> {
         let store = view.catalog().auth();
-        if view.require(Feature::Authentication).is_err() {
-            return Vec::new();
-        }
         if store.is_enabled() {
             return change_permissions(store, rng);
         }

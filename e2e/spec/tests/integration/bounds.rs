@@ -2,7 +2,7 @@
 
 use quorate_spec::SpecAction::{self, *};
 use quorate_spec::log::{IdSet, SpecConfig};
-use quorate_spec::state::{LeaderMessages, OlderReleases, SpecRole};
+use quorate_spec::state::{LeaderMessages, RoundRules, SpecRole};
 use quorate_spec::{Id, SpecState, Term};
 
 use crate::situations::Situation;
@@ -33,7 +33,7 @@ pub struct Scope {
     pub rounds: u64,
     /// Whether voters make promises and leaders transfer.
     pub leases: bool,
-    pub releases: OlderReleases,
+    pub round_rules: RoundRules,
     pub reaches: Vec<Situation>,
 }
 
@@ -101,7 +101,7 @@ impl Scope {
         }
         spec.sent.vote_requests.keys().filter(|(at, _)| *at == term).for_each(|(_, candidate)| offer(Vote(*candidate)));
         for (&term, sent) in spec.sent.leaders.range(..=term) {
-            let rounds = self.releases.first_round(term)..sent.next_round;
+            let rounds = self.round_rules.first_round(term)..sent.next_round;
             rounds.for_each(|round| offer(AnswerHeartbeat { term, round, promises: self.leases }));
         }
         let Some(sent) = spec.sent.leaders.get(&term).filter(|sent| sent.leader != id) else { return };
@@ -130,7 +130,7 @@ impl Scope {
         if appended(spec) < self.entries {
             self.entries_after(sent.log.last().config, offer);
         }
-        if sent.next_round < self.releases.first_round(term) + self.rounds {
+        if sent.next_round < self.round_rules.first_round(term) + self.rounds {
             offer(Heartbeat(sent.next_round));
         }
         if self.leases && !sent.has_transferred {

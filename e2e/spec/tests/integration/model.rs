@@ -32,7 +32,7 @@ impl Model for Scope {
 
     fn init_states(&self) -> Vec<Explored> {
         let config = SpecConfig { voters: (1 << self.voters) - 1, ..SpecConfig::default() };
-        vec![Explored { spec: SpecState::new(self.voters + self.learners, config, self.releases), started: 0 }]
+        vec![Explored { spec: SpecState::new(self.voters + self.learners, config, self.round_rules), started: 0 }]
     }
 
     fn actions(&self, Explored { spec, started }: &Explored, moves: &mut Vec<Move>) {

@@ -1,6 +1,6 @@
 //! Explores every state of each scope.
 
-use quorate_spec::state::OlderReleases;
+use quorate_spec::state::RoundRules;
 use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::bounds::{Changes, Scope, Snapshots};
@@ -8,10 +8,6 @@ use crate::situations::*;
 
 /// A search that takes this many steps is too large to finish, and fails.
 const STEPS_MAX: usize = 200_000_000;
-
-const FOLLOWERS_OF_0_3: OlderReleases = OlderReleases { echo_stale_rounds: true, restart_rounds: false };
-const LEADERS_OF_0_4: OlderReleases = OlderReleases { echo_stale_rounds: false, restart_rounds: true };
-const ALL_OF_0_3: OlderReleases = OlderReleases { echo_stale_rounds: true, restart_rounds: true };
 
 fn three_voters() -> Scope {
     Scope { voters: 3, terms: 2, ..Scope::default() }
@@ -96,16 +92,6 @@ mod small {
     }
 
     #[test]
-    fn leases_with_followers_of_0_3() {
-        check(Scope { passive: 1, releases: FOLLOWERS_OF_0_3, ..leases() });
-    }
-
-    #[test]
-    fn leases_with_leaders_of_0_4() {
-        check(Scope { passive: 1, releases: LEADERS_OF_0_4, ..leases() });
-    }
-
-    #[test]
     fn changes_of_one_voter() {
         check(Scope { passive: 1, ..changes() });
     }
@@ -117,17 +103,17 @@ mod small {
 }
 
 /// The bug that commit 045b35c7 fixed: a leader counts the response to a heartbeat of its earlier term.
-mod stale_rounds_of_0_3 {
+mod reused_rounds {
     use super::*;
 
     #[test]
     fn confirm_a_stale_read() {
-        assert_violates(Scope { terms: 3, passive: 1, releases: ALL_OF_0_3, ..reads() }, "reads are fresh");
+        assert_violates(Scope { terms: 3, passive: 1, round_rules: RoundRules::Reused, ..reads() }, "reads are fresh");
     }
 
     #[test]
     fn extend_a_lease() {
-        assert_violates(Scope { passive: 1, releases: ALL_OF_0_3, ..leases() }, "leases rest on refusals");
+        assert_violates(Scope { passive: 1, round_rules: RoundRules::Reused, ..leases() }, "leases rest on refusals");
     }
 }
 
@@ -156,12 +142,6 @@ mod larger {
     #[ignore = "run by `cargo xtask test raft-search`"]
     fn snapshots_in_three_terms() {
         check(Scope { terms: 3, reaches: vec![LEADER_LACKS_COMMITTED], ..snapshots() });
-    }
-
-    #[test]
-    #[ignore = "run by `cargo xtask test raft-search`"]
-    fn reads_with_followers_of_0_3() {
-        check(Scope { terms: 3, passive: 1, releases: FOLLOWERS_OF_0_3, ..reads() });
     }
 
     #[test]

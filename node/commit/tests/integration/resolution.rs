@@ -30,7 +30,7 @@ fn evidence(cluster: u64, word: &str) -> Option<TransactionEvidence> {
     })
 }
 
-/// An "unavailable" cluster could report later. An "unreported" one runs release 0.1.
+/// An "unavailable" cluster could report later. An "unreported" one is not waited for.
 fn missing_reports(words: &[(u64, &str)]) -> Vec<String> {
     words.iter().filter(|(_, word)| word.starts_with("unavailable")).map(|(at, _)| at.to_string()).collect()
 }

@@ -64,7 +64,8 @@ impl KeptRuns {
 impl Snapshots {
     pub(super) fn plan_rebase(&self, checkpoint: &Checkpoint) -> Option<(Chain, KeptRuns)> {
         let view = &checkpoint.view;
-        let chain = self.extendable(checkpoint.since).filter(|_| view.cluster_version() >= ClusterVersion::V0_6)?;
+        // Below the floor, the release that wrote the directory must still be able to read it.
+        let chain = self.extendable(checkpoint.since).filter(|_| view.cluster_version() >= ClusterVersion::FLOOR)?;
         let kept = KeptRuns::choose(&chain, view.compact_revision(), view.size_bytes())?;
         Some((chain, kept))
     }

@@ -600,7 +600,7 @@ fn await_only_current_runs(member: &Member) {
 
 #[test]
 fn a_rewrite_keeps_the_runs_of_retained_history_and_can_be_sent_as_a_snapshot() {
-    let mut member = member_with_history(ClusterVersion::V0_6);
+    let mut member = member_with_history(ClusterVersion::FLOOR);
     for restarts in [false, true, true] {
         let before = member.snapshots.newest().unwrap().runs;
         assert!(rewrite(&mut member).unwrap());
@@ -623,7 +623,7 @@ fn a_rewrite_keeps_the_runs_of_retained_history_and_can_be_sent_as_a_snapshot() 
 
 #[test]
 fn a_rewrite_is_a_full_run_while_the_cluster_can_be_rolled_back() {
-    let mut member = member_with_history(ClusterVersion::V0_5);
+    let mut member = member_with_history(ClusterVersion::new(0, 5));
     assert!(rewrite(&mut member).unwrap());
     assert_eq!(run_kinds(&member), [RunKind::Whole]);
 }
@@ -631,7 +631,7 @@ fn a_rewrite_is_a_full_run_while_the_cluster_can_be_rolled_back() {
 #[test]
 fn a_crash_during_a_rebase_leaves_the_old_or_the_new_state() {
     for points in 0.. {
-        let mut member = member_with_history(ClusterVersion::V0_6);
+        let mut member = member_with_history(ClusterVersion::FLOOR);
         let (old, new) = (member.snapshots.newest().unwrap().meta.index, member.meta().index);
         crash_after(Some(points));
         let result = rewrite(&mut member);
@@ -651,7 +651,7 @@ fn a_crash_during_a_rebase_leaves_the_old_or_the_new_state() {
 
 #[test]
 fn a_base_run_yields_no_state_without_the_runs_that_it_needs() {
-    let mut member = member_with_history(ClusterVersion::V0_6);
+    let mut member = member_with_history(ClusterVersion::FLOOR);
     assert!(rewrite(&mut member).unwrap());
     let chain = member.snapshots.newest().unwrap();
     let paths = [chain.dir.join(chain.runs[3].name())];

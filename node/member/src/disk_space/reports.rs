@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::quorum::majority;
 use quorate_raft::types::{Index, MemberId, Time};
-use quorate_state::ClusterVersion;
 
 use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
@@ -140,11 +139,7 @@ impl Member {
         if self.space.reports.sent.replace(report) == Some(report) {
             return;
         }
-        let message = if self.overview.cluster_version() >= ClusterVersion::V0_7 {
-            PeerMessage::Capacity(report)
-        } else {
-            PeerMessage::DiskSpace { is_low: self.space.own_report().is_short(), is_full: report.is_full }
-        };
+        let message = PeerMessage::Capacity(report);
         let (own, leader) = (self.node().id(), self.node().leader());
         let receivers =
             self.config.members.keys().filter(|id| **id != own && [Some(own), Some(**id)].contains(&leader));

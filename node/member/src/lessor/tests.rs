@@ -112,12 +112,12 @@ fn abandoned_leases_expire_and_renewed_leases_survive_however_often_the_leader_c
 }
 
 #[test]
-fn remaining_lease_times_are_whole_seconds_before_cluster_version_0_4() {
-    let mut machine = Machine::new();
-    assert!(apply(&mut machine, 1, &Command::ClusterVersion(ClusterVersion::new(0, 3))));
-    assert!(apply(&mut machine, 1, &Command::LeaseGrant { id: 1, ttl: 12 }));
-    assert_eq!(expiries_ms(3_000, &mut machine, None, 6_000), []);
-    assert_eq!(machine.overview().catalog().lease_remainder(1), Some(8));
+fn a_remaining_time_that_an_old_log_records_in_seconds_is_continued() {
+    let mut machine = machine(&[12]);
+    let granted_at = machine.overview().leases().get(1).expect("granted").granted_at;
+    let remainders = vec![LeaseRemainder { id: 1, granted_at, seconds: 8 }];
+    assert!(apply(&mut machine, 1, &Command::LeaseRemainders(LeaseRemainders { term: 1, number: 1, remainders })));
+    assert_eq!(ends(&mut Lessor::default(), &machine.overview(), 0, 120), [(80, 1)]);
 }
 
 #[test]

@@ -28,7 +28,6 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_raft::io as core;
 use quorate_raft::quorum::majority;
 use quorate_raft::types::{Index, MemberId, Time, WriteSeq};
-use quorate_state::ClusterVersion;
 
 use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
@@ -51,9 +50,6 @@ pub const TIMEOUT_EXTENSION_US_MAX: u64 = 10_000_000;
 const ANNOUNCED_FLUSH_US: u64 = 10_000;
 /// A finding counts only after it has lasted this long. Meanwhile the peers probe often, so their reports are current.
 const CONFIRMATION_US: u64 = 1_000_000;
-/// A leader whose log write has waited this long hands over without comparing, provided that the others have stored the
-/// write.
-const HUNG_US: u64 = 10_000_000;
 
 /// A member's own verdict on itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -322,7 +318,7 @@ impl Member {
         slowness.sample_flush(now);
         let is_busy = slowness.pace.is_busy(now);
         let (own, config) = (self.node().id(), self.config.clone());
-        let takes_part = self.overview.cluster_version() >= ClusterVersion::V0_5 && config.voters.contains(&own);
+        let takes_part = config.voters.contains(&own);
         self.slowness.peers.retain(|id, _| takes_part && config.voters.contains(id));
         for to in config.voters.iter().copied().filter(|id| takes_part && *id != own) {
             out.push(MemberEffect::SendPeerMessage { to, message: PeerMessage::Probe { sent: now, is_busy } });
@@ -352,15 +348,8 @@ impl Member {
         }
         // An earlier handover has failed. A later loss of leadership has another cause.
         self.slowness.yielding = None;
-        let is_hung = self.slowness.unwritten.front().is_some_and(|oldest| now.since(oldest.issued) >= HUNG_US);
-        let (cause, fit) = match finding {
-            Some(SlowFinding { cause, .. }) => (cause, self.slowness.successors(now, cause, status.is_stalled)),
-            // Below cluster version 0.5 there are no reports to compare with.
-            None if is_hung && status.commit == status.last_index => {
-                (SlowCause::Disk, Vec::from_iter(self.node().successor()))
-            }
-            None => return,
-        };
+        let Some(SlowFinding { cause, .. }) = finding else { return };
+        let fit = self.slowness.successors(now, cause, status.is_stalled);
         let candidates = status.progress.iter().filter(|peer| peer.is_active && !peer.is_snapshotting);
         let is_fit = |id: MemberId| fit.contains(&id) && !self.space.lacks_space(id);
         let Some(best) = candidates.filter(|peer| is_fit(peer.id)).max_by_key(|peer| peer.matched) else {

@@ -1,7 +1,6 @@
 //! The integration tests of this crate, linked as one binary.
 
 mod bench;
-mod first_version;
 mod rationing;
 mod replication;
 mod requests;
@@ -9,3 +8,4 @@ mod resting;
 mod sizing_table;
 mod slowness;
 mod space;
+mod version_floor;

@@ -9,7 +9,6 @@ use quorate_raft::io::ReadMode;
 use quorate_raft::types::Token;
 use quorate_raft::wire::Msg;
 use quorate_state::replica::{FollowerReport, ReplicaCommand};
-use quorate_state::{ClusterVersion, Command};
 
 const FIRST: Token = Token(1);
 const SECOND: Token = Token(2);
@@ -268,11 +267,10 @@ fn a_stopping_leader_transfers_leadership_before_it_disconnects_its_clients() {
 }
 
 #[test]
-fn a_leader_shares_sealed_indexes_only_from_cluster_version_0_4() {
+fn a_leader_shares_its_sealed_indexes_once() {
     let mut bench = Bench::new(MemberSettings::default());
     let term = bench.lead();
-    assert!(bench.pass(60_000).sealed.is_empty(), "an older member would not understand them");
-    bench.propose(FIRST, &Command::ClusterVersion(ClusterVersion::V0_4));
+    bench.write(FIRST, "key", 1);
     bench.acknowledge(OTHER, term, 2);
     let report = vec![(LEADER, 0), (OTHER, 2), (OWN, 2)];
     assert_eq!(bench.pass(150_000).sealed, [report.clone(), report], "one for each peer, and no repetition");

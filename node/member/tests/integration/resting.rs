@@ -2,7 +2,7 @@
 
 use quorate_member::{MemberInput, MemberSettings};
 use quorate_raft::types::{Term, Token};
-use quorate_state::{ClusterVersion, Command};
+use quorate_state::Command;
 
 use crate::bench::{Bench, LEADER, OTHER};
 
@@ -28,29 +28,26 @@ fn rounds_in_a_second(bench: &mut Bench, term: Term) -> u64 {
 
 #[test]
 fn probe_writes_do_not_keep_a_leader_from_resting() {
-    for (version, idle_rounds) in [(ClusterVersion::V0_4, 20), (ClusterVersion::V0_5, 10)] {
-        let mut bench = Bench::new(MemberSettings::default());
-        let term = bench.lead();
-        bench.propose(Token(1), &Command::ClusterVersion(version));
-        for round in 0..20 {
-            bench.propose(Token(10 + round), &Command::ConsistencyCheck { round });
-            acknowledge_all(&mut bench, term);
-            rounds_in_a_second(&mut bench, term);
-        }
-        assert_eq!(rounds_in_a_second(&mut bench, term), idle_rounds, "{version:?}");
-
-        bench.write(Token(100), "key", 1);
+    let mut bench = Bench::new(MemberSettings::default());
+    let term = bench.lead();
+    for round in 0..20 {
+        bench.propose(Token(10 + round), &Command::ConsistencyCheck { round });
         acknowledge_all(&mut bench, term);
-        assert!(!bench.member.is_resting());
         rounds_in_a_second(&mut bench, term);
-        assert_eq!(rounds_in_a_second(&mut bench, term), 20);
     }
+    assert_eq!(rounds_in_a_second(&mut bench, term), 10);
+
+    bench.write(Token(100), "key", 1);
+    acknowledge_all(&mut bench, term);
+    assert!(!bench.member.is_resting());
+    rounds_in_a_second(&mut bench, term);
+    assert_eq!(rounds_in_a_second(&mut bench, term), 20);
 }
 
 fn resting_follower() -> Bench {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
-    bench.commit_commands(LEADER, 1, &[Command::ClusterVersion(ClusterVersion::V0_5)]);
+    bench.commit_from(LEADER, 1, 1);
     for round in 0..130 {
         bench.commit_commands(LEADER, 1, &[Command::ConsistencyCheck { round }]);
         bench.pass(100_000);

@@ -1,6 +1,6 @@
 //! Keeps the sizing table of the manual equal to what members compute.
 
-use quorate_member::sizing::{ClusterVersion, MemberLimits, Sizing};
+use quorate_member::sizing::{MemberLimits, Sizing};
 
 #[test]
 fn the_manual_has_the_sizes_that_members_compute() {
@@ -10,7 +10,6 @@ fn the_manual_has_the_sizes_that_members_compute() {
             is_memory_dedicated: true,
             volume_bytes: volume << 20,
             quota_bytes: None,
-            cluster_version: ClusterVersion::SUPPORTED,
         };
         let (default, explicit) =
             (Sizing::of(limits, 0), Sizing::of(MemberLimits { quota_bytes: Some(1), ..limits }, 0));

@@ -4,7 +4,6 @@ use quorate_member::slowness::DelayReport;
 use quorate_member::{MemberInput, MemberSettings, PeerMessage, ReadLevel};
 use quorate_raft::io::Change;
 use quorate_raft::types::{MemberId, MemberInfo, Term, Token};
-use quorate_state::{ClusterVersion, Command};
 
 use crate::bench::{Bench, LEADER, OTHER};
 
@@ -28,10 +27,9 @@ struct StalledLeader {
 }
 
 impl StalledLeader {
-    fn new(version: ClusterVersion, [first, second]: [Peer; 2]) -> StalledLeader {
+    fn new([first, second]: [Peer; 2]) -> StalledLeader {
         let mut bench = Bench::new(MemberSettings::default());
         let (term, peers) = (bench.lead(), [(LEADER, first), (OTHER, second)]);
-        bench.propose(Token(1), &Command::ClusterVersion(version));
         let last = bench.member.node().status().last_index;
         for (id, _) in peers {
             bench.acknowledge(id, term, last);
@@ -73,7 +71,7 @@ impl StalledLeader {
 
 #[test]
 fn a_slow_leader_chooses_the_healthy_peer() {
-    let successor = |peers| StalledLeader::new(ClusterVersion::V0_5, peers).handovers(8).first().map(|(_, to)| *to);
+    let successor = |peers| StalledLeader::new(peers).handovers(8).first().map(|(_, to)| *to);
     for worse in [Peer::Slow, Peer::LowOnSpace, Peer::Behind, Peer::Inactive] {
         assert_eq!(successor([Peer::Healthy, worse]), Some(LEADER), "{worse:?}");
         assert_eq!(successor([worse, Peer::Healthy]), Some(OTHER), "{worse:?}");
@@ -83,26 +81,18 @@ fn a_slow_leader_chooses_the_healthy_peer() {
 
 #[test]
 fn a_failed_handover_is_repeated_after_a_growing_pause() {
-    let started = StalledLeader::new(ClusterVersion::V0_5, [Peer::Healthy; 2]).handovers(15);
+    let started = StalledLeader::new([Peer::Healthy; 2]).handovers(15);
     let pauses: Vec<u64> = started.windows(2).map(|pair| (pair[1].0 - pair[0].0) / 1_000).collect();
     assert_eq!(pauses, [1, 2, 4]);
 }
 
 #[test]
 fn a_slow_leader_stays_during_a_membership_change() {
-    let mut leader = StalledLeader::new(ClusterVersion::V0_5, [Peer::Healthy; 2]);
+    let mut leader = StalledLeader::new([Peer::Healthy; 2]);
     let change = Change::AddLearner { id: MemberId(4), info: MemberInfo::default() };
     leader.bench.step(MemberInput::Change { token: Token(3), expect: None, change });
     assert_eq!(leader.handovers(8), []);
     assert!(leader.bench.member.slow_mark().is_some());
-}
-
-#[test]
-fn without_reports_a_leader_hands_over_only_if_its_disk_hangs_and_its_peers_have_the_write() {
-    for (peer, second) in [(Peer::Healthy, Some(10)), (Peer::Behind, None)] {
-        let started = StalledLeader::new(ClusterVersion::V0_4, [peer; 2]).handovers(12);
-        assert_eq!(started.first().map(|(ms, _)| (ms + 500) / 1_000), second, "{peer:?}");
-    }
 }
 
 /// Serves reads for `seconds` while the peers answer heartbeats after `delay_ms`. Returns the number of probes to one
@@ -128,7 +118,6 @@ fn probes_beside_reads(bench: &mut Bench, term: Term, seconds: u64, delay_ms: u6
 fn probes_are_frequent_only_after_a_delay() {
     let mut bench = Bench::new(MemberSettings::default());
     let term = bench.lead();
-    bench.propose(Token(1), &Command::ClusterVersion(ClusterVersion::V0_5));
     bench.acknowledge(OTHER, term, bench.member.node().status().last_index);
     probes_beside_reads(&mut bench, term, 61, 1);
     assert_eq!(probes_beside_reads(&mut bench, term, 4, 1), 2);
@@ -142,7 +131,6 @@ fn a_former_leader_does_not_take_its_own_term_for_a_late_heartbeat() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
     let term = bench.lead();
-    bench.propose(Token(1), &Command::ClusterVersion(ClusterVersion::V0_5));
     bench.acknowledge(OTHER, term, bench.member.node().status().last_index);
     probes_beside_reads(&mut bench, term, 61, 1);
     let mut probes = 0;

@@ -5,7 +5,7 @@ use quorate_member::sizing::{MemberLimits, Sizing};
 use quorate_member::volume::{LogPressure, VolumeUse};
 use quorate_member::{CallError, MemberInput, MemberSettings, OwnSpace, PeerMessage, SpaceReport};
 use quorate_raft::types::{Term, Token};
-use quorate_state::{ClusterVersion, Command, DeleteRange, KeyRange, Put};
+use quorate_state::{Command, DeleteRange, KeyRange, Put};
 
 fn capacity(capacity_bytes: u64) -> PeerMessage {
     PeerMessage::Capacity(SpaceReport { capacity_bytes, ..SpaceReport::UNLIMITED })
@@ -172,14 +172,11 @@ fn a_full_leader_refuses_large_commands_and_at_last_leader_transfers() {
 }
 
 #[test]
-fn a_capacity_is_reported_only_from_cluster_version_0_7() {
+fn a_follower_reports_its_capacity_to_the_leader() {
     let report = SpaceReport { capacity_bytes: 0, pressure: LogPressure::High, is_full: false };
-    let flags = PeerMessage::DiskSpace { is_low: true, is_full: false };
-    for (version, expected) in [(ClusterVersion::V0_6, flags), (ClusterVersion::V0_7, PeerMessage::Capacity(report))] {
-        let mut bench = Bench::new(MemberSettings::default());
-        bench.commit_commands(LEADER, 1, &[Command::ClusterVersion(version)]);
-        assert_eq!(bench.step(MemberInput::Space(free(500))).messages, [(LEADER, expected)]);
-    }
+    let mut bench = Bench::new(MemberSettings::default());
+    bench.commit_from(LEADER, 1, 1);
+    assert_eq!(bench.step(MemberInput::Space(free(500))).messages, [(LEADER, PeerMessage::Capacity(report))]);
 }
 
 #[test]

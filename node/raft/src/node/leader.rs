@@ -31,8 +31,8 @@ const ROUNDS_REMEMBERED_MAX: usize = 1_024;
 /// read rate to reach the numbers of the next one.
 const ROUND_BITS: u32 = 40;
 
-/// The number before the first heartbeat round of `term`. A follower of release 0.3 answers a heartbeat of an earlier
-/// term with that heartbeat's round and its own current term, so the rounds of different terms must not overlap.
+/// The number before the first heartbeat round of `term`. The rounds of different terms do not overlap, so that the
+/// response to a heartbeat of an earlier term can never confirm a read or extend a lease.
 fn round_base(term: Term) -> u64 {
     (term << ROUND_BITS) & (u64::MAX >> 1)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use quorate_raft::types::MemberId;
-use quorate_state::{AlarmOrigin, Command, CorruptAlarm, Feature};
+use quorate_state::{AlarmOrigin, Command, CorruptAlarm};
 use tonic::Status;
 
 use crate::api::etcd::maintenance::MaintenanceApi;
@@ -40,11 +40,11 @@ impl Call<MaintenanceApi> {
 
     pub(super) async fn raise_alarm(&self, member: u64, kind: AlarmType) -> Result<Vec<AlarmMember>, Status> {
         let member = self.member_or_self(member);
-        let (feature, command) = match kind {
-            AlarmType::Nospace => (Feature::RaisedAlarms, Command::Alarm { member, is_raised: true }),
+        let command = match kind {
+            AlarmType::Nospace => Command::Alarm { member, is_raised: true },
             AlarmType::Corrupt => {
                 let alarm = CorruptAlarm { member, origin: AlarmOrigin::Administrator };
-                (Feature::CorruptAlarm, Command::CorruptAlarm { alarm, is_raised: true })
+                Command::CorruptAlarm { alarm, is_raised: true }
             }
             AlarmType::None => {
                 return Err(Status::invalid_argument(
@@ -55,8 +55,6 @@ impl Call<MaintenanceApi> {
         if !self.handle().status().raft.committed_config.config.contains(MemberId(member)) {
             return Err(status::member_not_found());
         }
-        let state = self.handle().linearizable_overview().await.map_err(status::of_call)?;
-        status::require(&state, "raising an alarm", feature)?;
         self.change_alarm(command).await?;
         Ok(vec![alarm_of(member, kind)])
     }

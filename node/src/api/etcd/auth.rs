@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_server::Auth;
 use quorate_state::auth::{KeyPermission, PasswordHash, ROOT, Rights};
 use quorate_state::command::FROM_KEY;
-use quorate_state::{AuthCommand, AuthError, Caller, Command, Feature, KeyAccess, KeyRange, Overview};
+use quorate_state::{AuthCommand, AuthError, Caller, Command, KeyAccess, KeyRange, Overview};
 use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
@@ -37,8 +37,8 @@ impl Call<AuthApi> {
     }
 
     async fn change_auth(&self, command: AuthCommand) -> Result<Option<pb::ResponseHeader>, Status> {
-        self.options().authenticator.require_valid_flags()?;
-        self.require_feature("authentication", Feature::Authentication).await?;
+        // Whether the command carries its caller depends on the users that exist now.
+        self.latest_overview().await?;
         let revision = self.writes.propose(&self.requester, &Command::Auth(command)).await?.revision();
         Ok(Some(self.header(revision)))
     }

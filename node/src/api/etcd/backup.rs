@@ -9,7 +9,7 @@ use quorate_member::Consistency;
 use quorate_member::salvage::Salvaged;
 use quorate_proto::etcdserverpb::SnapshotResponse;
 use quorate_state::request::query::ReadQuery;
-use quorate_state::{Caller, Command, Feature, RestoreCommand, View};
+use quorate_state::{Caller, Command, RestoreCommand, View};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -115,7 +115,6 @@ impl Call<MaintenanceApi> {
         // cluster's backup files.
         let overview = self.handle().overview();
         if overview.catalog().dataset_id().is_none()
-            && overview.require(Feature::Restore).is_ok()
             && let Ok(dataset_id) = crate::random()
             && let Err(error) =
                 self.writes.propose(&self.requester, &Command::Restore(RestoreCommand::Identify { dataset_id })).await

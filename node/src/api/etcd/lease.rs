@@ -8,12 +8,10 @@ use futures::{Stream, StreamExt};
 use quorate_member::LeaseTime;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::lease_server::Lease;
-use quorate_state::{Command, Feature, KeyAccess, Overview, StateError, View};
-use tokio::time::{sleep, timeout};
+use quorate_state::{Command, KeyAccess, Overview, StateError, View};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::request::freshness::recent_overview;
-use crate::engine::handle::Handle;
 
 use crate::api::ForLearner;
 use crate::api::middleware::budgeted::ClientContext;
@@ -32,7 +30,6 @@ const TTL_OF_NONE: i64 = -1;
 const BRIEF_LIST_MAX: usize = 1_024;
 /// The audit record of a revocation counts the deleted keys up to this number.
 const COUNTED_KEYS_MAX: usize = 100_000;
-const AGREED_POLL: Duration = Duration::from_millis(20);
 
 type KeptAlive = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
 
@@ -53,9 +50,6 @@ pub(crate) struct LeaseApi {
 impl Call<LeaseApi> {
     async fn keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
         self.authorize(&*recent_overview(self.handle()).await, |rights| rights.renew_lease(id)).await?;
-        self.handle().shared.upgrade_denials.check(self.caller(), &self.handle().overview(), |state| {
-            state.rights(self.caller()).and_then(|rights| rights.renew_lease(id)).is_ok()
-        });
         // Read the revision before renewing the lease, so that a renewed lease is known to exist at the revision in the
         // header.
         let header = Some(self.header(self.handle().overview().revision()));
@@ -67,7 +61,6 @@ impl Call<LeaseApi> {
 /// Grants a lease. If `id` is 0, this member chooses the ID. A TTL that is shorter than an election is increased to the
 /// minimum TTL, because otherwise the lease would expire at every leader change.
 pub(crate) async fn grant<A>(call: &Call<A>, writes: &WritePath, id: i64, ttl: i64) -> Result<Granted, Status> {
-    await_leases(call.handle()).await?;
     let ttl = ttl.max(shortest_ttl(call.options().election_timeout));
     loop {
         let id = if id == 0 { random_id()? } else { id };
@@ -78,18 +71,6 @@ pub(crate) async fn grant<A>(call: &Call<A>, writes: &WritePath, id: i64, ttl: i
             Err(refused) => return Err(status::of_state(refused)),
         }
     }
-}
-
-/// Waits until the cluster version supports leases. A new cluster needs up to a second to agree on such a version.
-async fn await_leases(handle: &Handle) -> Result<(), Status> {
-    let agreed = async {
-        while handle.overview().require(Feature::Leases).is_err() {
-            sleep(AGREED_POLL).await;
-        }
-    };
-    timeout(handle.request_timeout(), agreed)
-        .await
-        .map_err(|_| status::not_all_members_can("a lease", Feature::Leases, handle.overview().cluster_version()))
 }
 
 /// Returns the minimum lease TTL, which is one and a half election timeouts in whole seconds, as in etcd.
@@ -125,9 +106,7 @@ impl Lease for Call<LeaseApi> {
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        if self.current_overview().await?.require(Feature::Leases).is_err() {
-            return Err(status::of_state(StateError::LeaseNotFound));
-        }
+        self.current_overview().await?;
         let id = request.into_inner().id;
         let (keys, is_foreign) = {
             let view = self.handle().view();

@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_state::quota::Resource;
 use quorate_state::{
-    Caller, Command, Compare, CompareResult, CompareTarget, DeleteRange, Feature, Fence, HolderLimit, KeyAccess,
-    KeyRange, KeyValue, Put, Range, Response, SortOrder, SortTarget, Txn, TxnOp, View,
+    Caller, Command, Compare, CompareResult, CompareTarget, DeleteRange, Fence, HolderLimit, KeyAccess, KeyRange,
+    KeyValue, Put, Range, Response, SortOrder, SortTarget, Txn, TxnOp, View,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
@@ -195,9 +195,6 @@ impl Call<LockApi> {
     ) -> Result<(Contender, i64), Status> {
         let (line, deadline) = (line_of(name), wait.map(|wait| Instant::now() + wait));
         self.authorize(&self.handle().overview(), |rights| rights.range(KeyAccess::ReadWrite, &line)).await?;
-        if limit != HolderLimit::EXCLUSIVE {
-            self.require_shared_locks().await?;
-        }
         if wait == Some(Duration::ZERO) {
             self.refuse_if_busy(name, lease, limit).await?;
         }
@@ -213,15 +210,6 @@ impl Call<LockApi> {
                 return Ok((place.contender.clone(), revision));
             }
         }
-    }
-
-    /// Fails unless all members support shared locks. Older members would treat only the oldest key as a holder, and
-    /// would reject the fenced writes of all other holders.
-    async fn require_shared_locks(&self) -> Result<(), Status> {
-        if self.handle().overview().require(Feature::SharedLocks).is_ok() {
-            return Ok(());
-        }
-        self.require_feature("a shared lock or semaphore", Feature::SharedLocks).await.map(drop)
     }
 
     /// Fails a call that does not wait if the lock is busy. The check runs before the call writes its queue key,

@@ -5,7 +5,6 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
 use quorate_raft::RoleName;
 use quorate_raft::types::MemberId;
-use quorate_state::ClusterVersion;
 use tonic::{Request, Response, Status};
 
 use crate::api::etcd::{alarms, backup};
@@ -103,16 +102,13 @@ impl Maintenance for Call<MaintenanceApi> {
         self.admit(request.metadata(), ForLearner::Allowed)?;
         let view = self.handle().view();
         let revision = request.get_ref().revision;
-        // Below cluster version 0.3, report the hash of an empty store as 0. Older members report 0, and all members
-        // must report the same hash.
-        let empty_hash = if view.cluster_version() >= ClusterVersion::new(0, 3) { EMPTY_STORE_HASH } else { 0 };
         // Hashing scans every version, so keep it off the request threads.
         let hashing = tokio::task::spawn_blocking(move || (view.hash_kv(revision), view.revision()));
         let (result, revision) = hashing.await.map_err(|e| Status::internal(format!("etcdserver: {e}")))?;
         let result = result.map_err(status::of_state)?;
         Ok(Response::new(pb::HashKvResponse {
             header: Some(self.header(revision)),
-            hash: if result.hash == 0 { empty_hash } else { result.hash },
+            hash: if result.hash == 0 { EMPTY_STORE_HASH } else { result.hash },
             compact_revision: result.compact_revision,
             hash_revision: result.hash_revision,
         }))

@@ -25,14 +25,13 @@ use crate::api::middleware::budgeted::{Budgeted, ClientContext};
 use crate::api::middleware::calls::{CallCounts, CountedAnswer, ObservedCall, code_in};
 use crate::api::middleware::direct::ResponseFuture;
 use crate::api::middleware::leader_loss::LeaderLoss;
-use crate::api::middleware::{catch_up, gateway, outdated_login, plain, quarantine, version_refusal};
+use crate::api::middleware::{catch_up, gateway, outdated_login, plain, quarantine};
 use crate::api::request::record::{RecordGuard, Recorder, RequestRecord};
 use crate::api::request::{Call, headers, status};
 use crate::api::rpcs::{RequestClass, Rpc, header_flags};
 use crate::engine::handle::{Handle, Shared};
 use crate::system::port::PortKind;
 use crate::tls::CallRights;
-use crate::transport::Local;
 
 const NO_API: &str = "the metrics port serves no API: use the port of --listen-client-urls";
 const ENCODING: &str = "grpc-encoding";
@@ -92,7 +91,6 @@ pub(crate) struct Gated {
     pub port: PortKind,
     /// Identifies callers before their calls reach a service. Its caller is the system on the admin port.
     pub port_call: Arc<Call<()>>,
-    pub local: Arc<Local>,
 }
 
 impl Gated {
@@ -271,15 +269,12 @@ impl Gated {
             Some(kv) => Either::Left(kv.call(request)),
             None => Either::Right(self.routes.call(request)),
         };
-        let local = self.local.clone();
         Box::pin(async move {
             let mut answer = match leader_loss {
                 Some(leader_loss) => leader_loss.guard(&shared, answering).await?,
                 None => answering.await?,
             };
-            if let Some(known) = reworded(answer.headers(), &uri, &calls)
-                .or_else(|| version_refusal::completed(answer.headers(), &shared, &local))
-            {
+            if let Some(known) = reworded(answer.headers(), &uri, &calls) {
                 answer = known.into_http();
             }
             if rpc.supports(header_flags::TOKEN)

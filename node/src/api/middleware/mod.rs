@@ -20,5 +20,4 @@ pub(crate) mod quarantine;
 pub(crate) mod schema;
 pub(crate) mod server;
 pub(crate) mod spreading;
-mod version_refusal;
 pub(crate) mod write_coalescing;

@@ -16,7 +16,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use quorate_state::{Feature, Overview};
+use quorate_state::Overview;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -255,7 +255,7 @@ fn begin(
 }
 
 fn identifies_users(state: &Overview) -> bool {
-    state.require(Feature::Quotas).is_ok() && state.catalog().auth().is_enabled()
+    state.catalog().auth().is_enabled()
 }
 
 /// Handles a request. The `grpc-timeout` header limits only the time until the response begins.

@@ -14,6 +14,7 @@ use quorate_proto::health::v1::health_server::Health;
 use quorate_proto::health::v1::{HealthCheckRequest, HealthCheckResponse};
 use quorate_proto::quorate::v1::Diagnosis;
 use quorate_raft::RoleName;
+use quorate_state::ClusterVersion;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -125,9 +126,23 @@ async fn why_not_ready(handle: &Handle, limit: Duration) -> Option<String> {
     }
     match tokio::time::timeout(limit, handle.linearizable_overview()).await {
         Ok(Ok(_)) => None,
+        _ if let Some(reason) = why_below_floor(handle) => Some(reason),
         Ok(Err(error)) => Some(format!("a linearizable read failed: {error}")),
         Err(_) => Some(format!("a linearizable read took more than {} ms", limit.as_millis())),
     }
+}
+
+/// Explains why this member does not serve, if it has applied its leader's log and is still below the floor.
+fn why_below_floor(handle: &Handle) -> Option<String> {
+    let (raft, overview) = (&handle.status().raft, handle.overview());
+    let is_current = raft.leader.is_some() && overview.applied_term() == raft.term;
+    let (version, floor) = (overview.cluster_version(), ClusterVersion::FLOOR);
+    (is_current && version < floor).then(|| {
+        format!(
+            "the cluster is at version {version}, and this member serves from {floor} on: start or remove the absent \
+             members, so that the leader can raise the version"
+        )
+    })
 }
 
 fn serving(reason: Option<&str>) -> HealthCheckResponse {

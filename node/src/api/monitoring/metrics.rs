@@ -169,11 +169,7 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
         "The compaction revision. Earlier revisions cannot be read.",
         view.compact_revision().max(0),
     );
-    page.gauge(
-        &["quorate_history_changes", "quorate_changes_kept"],
-        "Key changes that are retained in history.",
-        view.change_count(),
-    );
+    page.gauge(&["quorate_history_changes"], "Key changes that are retained in history.", view.change_count());
     page.gauge(&["quorate_leases"], "Active leases.", view.leases().len());
     let catalog = view.catalog();
     page.gauge(
@@ -229,11 +225,6 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
         &["quorate_client_connections_refused_total"],
         "Client connections that were refused at the connection limit.",
         clients.refused(),
-    );
-    page.counter(
-        &["quorate_upgrade_denials_total"],
-        "Calls that were permitted, but will be denied once the cluster version has risen.",
-        api.handle().shared.upgrade_denials.calls().map_or(0, |denied| denied.count),
     );
     disk(&mut page, api.handle().disk());
     page.counter(
@@ -394,7 +385,7 @@ fn tls(page: &mut Page, api: &Call<MonitoringApi>) {
     let of_each = |family: &mut PageFamily, value: &dyn Fn(&ListenerGroup) -> Option<i64>| {
         for group in api.tls.groups() {
             if let Some(value) = value(group) {
-                family.add(&[("listener", group.role.name()), ("plane", group.role.name())], value);
+                family.add(&[("listener", group.role.name())], value);
             }
         }
     };
@@ -445,7 +436,7 @@ fn disk(page: &mut Page, disk: &DiskHealth) {
     );
     page.gauge(&["quorate_disk_low"], "Whether the volume is nearly full.", u8::from(disk.is_low()));
     page.gauge(
-        &["quorate_puts_blocked_by_space", "quorate_growth_refused"],
+        &["quorate_puts_blocked_by_space"],
         "Whether this leader refuses puts because it, or too many voters, lack space.",
         u8::from(disk.is_growth_refused()),
     );
@@ -461,12 +452,12 @@ fn disk(page: &mut Page, disk: &DiskHealth) {
         of(&disk.scrub_bytes),
     );
     page.counter(
-        &["quorate_log_segments_damaged_total", "quorate_rot_found_total"],
+        &["quorate_log_segments_damaged_total"],
         "Damaged log segments that were found.",
         of(&disk.damaged_segments),
     );
     page.gauge(
-        &["quorate_log_segments_unrepaired", "quorate_rot_open"],
+        &["quorate_log_segments_unrepaired"],
         "Damaged log segments that are not repaired yet.",
         disk.rot_open(),
     );
@@ -484,12 +475,12 @@ fn registers(page: &mut Page, registers: &Registers) {
     );
     page.gauge(&["quorate_registers_epoch"], "The newest register epoch that this member knows.", epoch.number);
     page.gauge(
-        &["quorate_registers_handover_in_progress", "quorate_registers_moving"],
+        &["quorate_registers_handover_in_progress"],
         "Whether registers are being handed over after a membership change.",
         u8::from(epoch.is_moving()),
     );
     page.gauge(
-        &["quorate_registers_lost", "quorate_registers_silent"],
+        &["quorate_registers_lost"],
         "Whether this member has lost its registers and does not answer register requests.",
         u8::from(worker.stop_reason().is_some()),
     );
@@ -509,7 +500,7 @@ fn registers(page: &mut Page, registers: &Registers) {
 /// Adds the process metrics that the kernel provides.
 fn process(page: &mut Page) {
     page.counter(
-        &["quorate_log_lines_dropped_total", "quorate_stderr_lines_lost_total"],
+        &["quorate_log_lines_dropped_total"],
         "Log messages that were dropped because a log output was blocked or full.",
         quorate_process::lost_lines(),
     );

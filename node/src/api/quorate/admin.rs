@@ -8,7 +8,7 @@ use quorate_proto::admin::v1::admin_server::Admin;
 use quorate_raft::RoleName;
 use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership};
-use quorate_state::{Command, Feature, Overview, SettingChange};
+use quorate_state::{Command, Overview, SettingChange};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -23,7 +23,6 @@ use crate::api::{VERSION, is_learner};
 use crate::config::settings::{
     PARTICIPANT, PARTICIPANT_SECRET, REGISTER_QUORUM, UNCONFIRMED_PARTICIPANT, check_distinct_secrets, displayed,
 };
-use crate::config::synchronous::OVERRIDES;
 use crate::engine::handle::NodeStatus;
 use crate::features::registers::Registers;
 use crate::features::registers::change_members;
@@ -373,16 +372,12 @@ impl Admin for Call<AdminApi> {
             let set = overview.catalog().settings(REGISTER_QUORUM).map(|(name, _)| name);
             crate::config::settings::check_quorum_count(set, &settings).map_err(Status::invalid_argument)?;
         }
-        // These settings are accepted only once all members are upgraded. An older member would reveal a participant's
-        // secret in its status, and would let requests weaken the replication policy although the setting forbids that.
-        let is_new = |name: &str| name.starts_with(PARTICIPANT_SECRET) || name == OVERRIDES;
-        if let Some((name, _)) = settings.iter().find(|(name, value)| is_new(name) && !value.is_empty()) {
-            let overview = self.require_feature(name, Feature::Authentication).await?;
+        if settings.iter().any(|(name, value)| name.starts_with(PARTICIPANT_SECRET) && !value.is_empty()) {
+            let overview = self.latest_overview().await?;
             check_distinct_secrets(overview.catalog().settings(PARTICIPANT_SECRET), &settings)
                 .map_err(Status::invalid_argument)?;
         }
         let overview = self.current_overview().await?;
-        overview.require(Feature::Settings).map_err(status::of_state)?;
         // A restore marks the addresses of transaction participants as unconfirmed. Setting or clearing a participant
         // removes its unconfirmed address.
         let participants = settings.keys().filter_map(|name| name.strip_prefix(PARTICIPANT));

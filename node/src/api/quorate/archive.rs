@@ -14,7 +14,7 @@ use quorate_proto::quorate::v1::{
     ReadLogRequest, ReadLogResponse, ReadRegistersRequest, ReadRegistersResponse,
 };
 use quorate_raft::types::{Entry, Index, Payload};
-use quorate_state::{Command, Feature, RestoreCommand, View};
+use quorate_state::{Command, RestoreCommand, View};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -130,7 +130,6 @@ impl Call<ArchiveApi> {
         self.admit(metadata, ForLearner::Allowed)?;
         let (handle, complete_us) = (self.handle(), unix_us());
         let overview = handle.linearizable_overview().await.map_err(status::of_call)?;
-        status::require(&overview, "reading the log", Feature::Restore).map_err(status::as_unimplemented)?;
         let bytes_max = usize::try_from(handle.memory().sizing().checkpoint_after.memory).unwrap_or(usize::MAX);
         handle.shared.journal.lock().retain_entries(clock::now(), bytes_max);
         if overview.catalog().dataset_id().is_none() {

@@ -18,7 +18,6 @@ mod replica;
 mod space;
 #[cfg(test)]
 mod tests;
-mod upgrade;
 
 use std::collections::BTreeSet;
 
@@ -34,7 +33,6 @@ pub(super) use member::OwnFacts;
 pub(super) use mismatches::MismatchFacts;
 pub(super) use replica::SeedProgress;
 pub(super) use space::SpaceFacts;
-pub(super) use upgrade::UpgradeFacts;
 
 const REPLACE: &str = "replace the member: follow docs/operate/standalone-recovery.md#replace-a-member, or use \
                        `kubectl quorate replace` if the operator manages the cluster";

@@ -9,7 +9,7 @@ use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::quotas_server::Quotas;
 use quorate_state::quota::{QUOTAS_MAX, Quota, QuotaName, Resource, tenant_name};
 use quorate_state::request::rate::BreachAction;
-use quorate_state::{Caller, Command, Feature, KeyAccess, KeyRange, Overview, SettingChange, View};
+use quorate_state::{Caller, Command, KeyAccess, KeyRange, Overview, SettingChange, View};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
@@ -118,7 +118,7 @@ impl Quotas for Call<QuotasApi> {
     async fn set(&self, request: Request<pb::SetQuotaRequest>) -> Result<Response<pb::SetQuotaResponse>, Status> {
         self.admit_quota_call(request.metadata())?;
         let quota = from_wire(request.into_inner().quota.unwrap_or_default()).map_err(invalid)?;
-        let state = self.require_feature("a quota", Feature::Quotas).await?;
+        let state = self.latest_overview().await?;
         let quotas = state.catalog().quotas();
         if quotas.len() >= QUOTAS_MAX && quotas.get(&quota.name).is_none() {
             return Err(invalid(format!(
@@ -135,7 +135,7 @@ impl Quotas for Call<QuotasApi> {
     ) -> Result<Response<pb::DeleteQuotaResponse>, Status> {
         self.admit_quota_call(request.metadata())?;
         let name = QuotaName::new(&request.get_ref().name).map_err(invalid)?;
-        let existed = self.require_feature("a quota", Feature::Quotas).await?.catalog().quotas().get(&name).is_some();
+        let existed = self.latest_overview().await?.catalog().quotas().get(&name).is_some();
         if existed {
             self.change_quota(name, None).await?;
         }

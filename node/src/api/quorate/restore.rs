@@ -13,8 +13,7 @@ use quorate_state::lease::TTL_MAX;
 use quorate_state::quota::{QUOTA_SETTING, Quota};
 use quorate_state::restore::{SourceLabel, is_portable_setting, is_trust_setting};
 use quorate_state::{
-    Command, Feature, ImageSource, KeyRange, KeyValue, KeyValueFields, Overview, RestoreCommand, RestoreImage,
-    RestorePlan, View,
+    Command, ImageSource, KeyRange, KeyValue, KeyValueFields, Overview, RestoreCommand, RestoreImage, RestorePlan, View,
 };
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
@@ -37,17 +36,12 @@ pub(crate) struct RestoreApi {
 }
 
 impl Call<RestoreApi> {
-    /// Admits a restore call, and returns the current state. Below cluster version 0.2 the call fails with
-    /// UNIMPLEMENTED, as it does on members of older releases.
+    /// Admits a restore call, and returns the current state.
     async fn admit_restore(&self, metadata: &MetadataMap) -> Result<Arc<Overview>, Status> {
         self.admit(metadata, ForLearner::Refused)?;
-        let overview = self.await_feature(Feature::Restore).await?;
+        let overview = self.latest_overview().await?;
         self.check_voters_started()?;
-        if overview.require(Feature::Restore).is_ok() {
-            return Ok(overview);
-        }
-        let refused = status::not_all_members_can("a restore", Feature::Restore, overview.cluster_version());
-        Err(status::as_unimplemented(refused))
+        Ok(overview)
     }
 
     /// Refuses a restore until every initial voter has started. A cluster that is bootstrapped again with the same
@@ -69,13 +63,12 @@ impl Call<RestoreApi> {
 
     /// Grants the lease of an upload. Clients cannot always use `LeaseGrant` for this, because that call is refused
     /// while the CORRUPT alarm is raised.
-    async fn open_upload(&self, overview: &Overview, upload: i64, ttl: i64) -> Result<(), Status> {
+    async fn open_upload(&self, upload: i64, ttl: i64) -> Result<(), Status> {
         if upload == 0 || ttl > TTL_MAX {
             return Err(Status::invalid_argument(format!(
                 "upload is {upload} and grant_ttl is {ttl}: use a nonzero lease ID and at most {TTL_MAX} seconds"
             )));
         }
-        status::require(overview, "grant_ttl", Feature::RecordedRestores).map_err(status::as_unimplemented)?;
         self.writes.propose(&self.requester, &Command::Restore(RestoreCommand::Open { upload, ttl })).await.map(drop)
     }
 
@@ -170,14 +163,12 @@ impl Restore for Call<RestoreApi> {
             source_time_us,
         } = request.into_inner();
         source.truncate(source.floor_char_boundary(SOURCE_BYTES_MAX));
-        let has_label = !source.is_empty() && overview.require(Feature::RecordedRestores).is_ok();
-        let accepts_auth = overview.require(Feature::Authentication).is_ok();
         let mut part = RestoreImage {
             keys: keys.into_iter().map(key_value).collect(),
             leases: leases.into_iter().collect(),
             transactions: transactions.into(),
-            auth: if accepts_auth { auth.into() } else { Vec::new() },
-            label: has_label.then_some(SourceLabel { name: source, time_us: source_time_us }),
+            auth: auth.into(),
+            label: (!source.is_empty()).then_some(SourceLabel { name: source, time_us: source_time_us }),
             ..RestoreImage::default()
         };
         let mut warnings = Vec::new();
@@ -186,9 +177,6 @@ impl Restore for Call<RestoreApi> {
                 let quota = Quota::parse(quota, &value);
                 let quota = quota.map_err(|why| Status::invalid_argument(format!("settings: {name}: {why}")))?;
                 match overview.catalog().quotas().get(&quota.name) {
-                    _ if overview.require(Feature::Quotas).is_err() => {
-                        warnings.push(format!("{name} was not restored, because quotas need cluster version 0.4"));
-                    }
                     Some(own) if **own != quota => {
                         warnings.push(format!("{name} keeps this cluster's limits ({own}); the backup has {value}"));
                     }
@@ -210,7 +198,7 @@ impl Restore for Call<RestoreApi> {
             part.settings.insert(name.into(), value.into());
         }
         if grant_ttl > 0 {
-            self.open_upload(&overview, upload, grant_ttl).await?;
+            self.open_upload(upload, grant_ttl).await?;
         }
         self.leases.ask(LeaseRequest::KeepAlive(upload)).await.map_err(status::of_call)?;
         self.writes
@@ -219,7 +207,7 @@ impl Restore for Call<RestoreApi> {
         let view = self.handle().view();
         let target = (number == 0).then(|| self.describe_target(&view)).transpose()?;
         let key_changes = Some(key_changes(&view, &part.keys));
-        Ok(Response::new(StageResponse { warnings, accepts_auth, target, key_changes }))
+        Ok(Response::new(StageResponse { warnings, accepts_auth: true, target, key_changes }))
     }
 
     async fn write_register(
@@ -273,8 +261,6 @@ impl Restore for Call<RestoreApi> {
         request: Request<BumpRevisionRequest>,
     ) -> Result<Response<BumpRevisionResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        let overview = self.handle().linearizable_overview().await.map_err(status::of_call)?;
-        status::require(&overview, "raising the revision", Feature::RevisionBumps)?;
         let command = Command::BumpRevision { revision: request.get_ref().revision };
         let response = self.writes.propose(&self.requester, &command).await?;
         Ok(Response::new(BumpRevisionResponse { revision: response.revision() }))

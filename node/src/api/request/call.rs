@@ -2,12 +2,11 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
 
 use prost::Message;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_state::auth::Rights;
-use quorate_state::{AuthError, Caller, Feature, Overview, View};
+use quorate_state::{AuthError, Caller, Overview, View};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -17,11 +16,6 @@ use crate::api::{ForLearner, Options, is_learner};
 use crate::engine::handle::Handle;
 use crate::features::tenants::Tenants;
 use crate::system::opaque::Opaque;
-
-/// How long a call that needs a newer cluster version waits for that version. The cluster version rises shortly after
-/// the last member starts.
-const VERSION_WAIT: Duration = Duration::from_secs(2);
-const VERSION_POLL: Duration = Duration::from_millis(100);
 
 /// One RPC to the service `A`, such as `KvApi`. It dereferences to that service, which holds the parts of the member
 /// that its handlers use. Each RPC gets its own copy, so the streams and tasks of the RPC retain the caller's identity.
@@ -120,26 +114,6 @@ impl<A> Call<A> {
         let handle = self.handle();
         handle.status().raft.leader.is_some()
             && matches!(tokio::time::timeout(handle.probe_every(), handle.linearizable_overview()).await, Ok(Ok(_)))
-    }
-
-    /// Waits briefly for the cluster version to enable `feature`, and returns the latest state, which may still lack
-    /// the feature.
-    pub(crate) async fn await_feature(&self, feature: Feature) -> Result<Arc<Overview>, Status> {
-        let deadline = tokio::time::Instant::now() + VERSION_WAIT;
-        loop {
-            let overview = self.latest_overview().await?;
-            if overview.require(feature).is_ok() || tokio::time::Instant::now() >= deadline {
-                return Ok(overview);
-            }
-            tokio::time::sleep(VERSION_POLL).await;
-        }
-    }
-
-    /// Like [`Call::await_feature`], but fails if the feature is still disabled. `what` names the operation that needs
-    /// the feature.
-    pub(crate) async fn require_feature(&self, what: &str, feature: Feature) -> Result<Arc<Overview>, Status> {
-        let overview = self.await_feature(feature).await?;
-        status::require(&overview, what, feature).map(|()| overview)
     }
 
     /// Fails if this cluster is not the primary. Before failing, it checks the latest state, because this member may

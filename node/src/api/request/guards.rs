@@ -2,7 +2,7 @@
 //! machine checks both; see `quorate_state::guard`.
 
 use quorate_member::{fence_text, parse_fence, parse_request_id};
-use quorate_state::{Command, Feature, Fence, Guard, Overview};
+use quorate_state::{Command, Fence, Guard};
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
@@ -31,10 +31,11 @@ pub(crate) async fn guard(handle: &Handle, metadata: &MetadataMap) -> Result<Opt
 }
 
 /// Wraps the write in a command that checks its fence and request ID, if it has either.
-pub(crate) fn guarded(overview: &Overview, write: Command, guard: Option<Guard>) -> Result<Command, Status> {
-    let Some(guard) = guard else { return Ok(write) };
-    status::require(overview, "a guarded write", Feature::GuardedWrites)?;
-    Ok(Command::Guarded { guard, write: Box::new(write) })
+pub(crate) fn guarded(write: Command, guard: Option<Guard>) -> Command {
+    match guard {
+        Some(guard) => Command::Guarded { guard, write: Box::new(write) },
+        None => write,
+    }
 }
 
 /// Adds the fence header to the response that grants a lock. The client sends the fence with its writes, so that they

@@ -46,12 +46,11 @@ pub(crate) const DEGRADED: &str = "quorate-degraded";
 /// other response headers, this header is sent before the first message.
 pub(crate) const ORIGIN: &str = "quorate-origin";
 /// The founding ID, which is sent on a watch stream like `ORIGIN`. A client returns it in `RESUME_FOUNDING` when it
-/// resumes the watch. That name lacks the `quorate-` prefix so that older members ignore the header.
+/// resumes the watch.
 pub(crate) const FOUNDING: &str = "quorate-founding";
 pub(crate) const RESUME_FOUNDING: &str = "resume-founding";
 
-/// Lets `Execute` return a commit that a participant has not applied yet. Older members always behave this way. The
-/// name lacks the `quorate-` prefix so that they ignore the header instead of rejecting it.
+/// Lets `Execute` return a commit that a participant has not applied yet.
 pub(crate) const ALLOW_COMMITTING: &str = "allow-committing";
 
 pub(crate) const GRPC_TIMEOUT: &str = "grpc-timeout";

@@ -21,7 +21,7 @@ use super::freshness::has_outdated_users;
 use crate::engine::leader_watch::KnownLeader;
 use crate::system::tasks;
 
-/// With this header, a client prefers this member's own answer to a wait for a leader. Older members ignore it.
+/// With this header, a client prefers this member's own answer to a wait for a leader.
 pub(crate) const DIAGNOSIS_HEADER: &str = "x-quorate-diagnosis";
 const CATCH_UP_POLL: Duration = Duration::from_millis(20);
 

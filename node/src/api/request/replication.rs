@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use quorate_member::replication::{FailureDomains, WriteOutcome, WriteProgress, after_apply, is_lock_recipe};
 use quorate_member::{ReplicationDemand, ReplicationPolicy, ReplicationReport};
-use quorate_state::{Applied, Command, Feature, Guard, Overview, Response as Answer};
+use quorate_state::{Applied, Command, Guard, Overview, Response as Answer};
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
@@ -89,11 +89,7 @@ fn write_terms(overview: &Overview, requested: ReplicationHeaders) -> Result<Opt
             synchronous::OVERRIDES
         )));
     }
-    let terms = WriteTerms::of(overview.catalog(), requested).map_err(meaningless)?;
-    if terms.is_some() {
-        status::require(overview, ACK, Feature::SynchronousReplication)?;
-    }
-    Ok(terms)
+    WriteTerms::of(overview.catalog(), requested).map_err(meaningless)
 }
 
 impl WritePath {
@@ -115,7 +111,7 @@ impl WritePath {
             let terms = write_terms(&overview, requested)?;
             let lease_of = |key: &[u8]| self.handle.view().get(key).map(|kv| kv.lease());
             let terms = terms.filter(|_| has_headers || !is_lock_recipe(&command, lease_of));
-            (guards::guarded(&overview, command, guard)?, terms)
+            (guards::guarded(command, guard), terms)
         };
         match self.write_on(requester, &command, terms, began).await? {
             WriteOutcome::Done { response, report } => {

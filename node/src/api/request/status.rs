@@ -7,7 +7,7 @@ use quorate_member::replication::WriteEffect;
 use quorate_member::{ReplicationReport, TokenError};
 use quorate_raft::io::Refusal;
 use quorate_state::replica::ReplicaRefusal;
-use quorate_state::{AuthError, ClusterVersion, Feature, Overview, StateError};
+use quorate_state::{AuthError, StateError};
 use tonic::{Code, Status};
 
 use crate::api::request::details::{self, ErrorDetails};
@@ -138,33 +138,9 @@ pub(crate) fn too_many_learners() -> Status {
     Status::failed_precondition("etcdserver: too many learner members in cluster")
 }
 
-/// The trailer that passes the required version to `middleware::version_refusal`, which removes it.
-pub(crate) const NEEDED_VERSION: &str = "needed-cluster-version";
-
-/// `middleware::version_refusal` appends the members that keep the version from rising.
-pub(crate) fn not_all_members_can(what: &str, feature: Feature, agreed: ClusterVersion) -> Status {
-    let needed = feature.since();
-    let mut refusal = Status::failed_precondition(format!(
-        "etcdserver: {what} needs cluster version {needed}, and the cluster has agreed on {agreed}: the version rises \
-         automatically once every member is running and supports it"
-    ));
-    headers::set_text(refusal.metadata_mut(), NEEDED_VERSION, needed.to_string());
-    refusal.not_applied("UNSUPPORTED")
-}
-
-/// Fails with [`not_all_members_can`] unless the cluster version enables `feature`.
-pub(crate) fn require(overview: &Overview, what: &str, feature: Feature) -> Result<(), Status> {
-    overview.require(feature).map_err(|_| not_all_members_can(what, feature, overview.cluster_version()))
-}
-
 /// The error for a response whose type does not match the command.
 pub(crate) fn mismatch() -> Status {
     Status::internal("etcdserver: the response type does not match the request")
-}
-
-/// Changes the code of an error to UNIMPLEMENTED, which members of older releases return for an unknown call.
-pub(crate) fn as_unimplemented(refusal: Status) -> Status {
-    Status::with_metadata(Code::Unimplemented, refusal.message(), refusal.metadata().clone())
 }
 
 /// The error for a lock waiter or election candidate whose lease ended while it waited.

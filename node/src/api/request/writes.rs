@@ -60,18 +60,10 @@ impl WritePath {
     ) -> Result<Option<Command>, Status> {
         let (mut state, mut is_latest) = (self.handle.overview(), false);
         loop {
-            let named =
-                requester.actor().and_then(|name| access::named_administrator(name.as_bytes(), command, &state));
+            let named = requester.actor().and_then(|name| access::named_administrator(name.as_bytes(), command));
             match access::admit_write(command, named.as_ref().unwrap_or(&requester.caller), &state, is_latest) {
                 WriteAdmission::Propose => return Ok(None),
-                WriteAdmission::ProposeAs(command) => {
-                    let caller = &requester.caller;
-                    self.handle
-                        .shared
-                        .upgrade_denials
-                        .check(caller, &state, |state| state.authorize(caller, &command).is_ok());
-                    return Ok(Some(*command));
-                }
+                WriteAdmission::ProposeAs(command) => return Ok(Some(*command)),
                 WriteAdmission::Refresh => {
                     state = Box::pin(self.handle.linearizable_overview()).await.map_err(status::of_call)?;
                     is_latest = true;

@@ -106,7 +106,7 @@ pub struct Args {
     /// addresses. The default token matches any cluster
     #[arg(long, default_value = TOKEN_DEFAULT)]
     pub initial_cluster_token: String,
-    /// Keep the cluster version at or below this version, such as 0.3, so that an upgrade can be rolled back. Setting
+    /// Keep the cluster version at or below this version, such as 0.7, so that an upgrade can be rolled back. Setting
     /// this flag on one member is enough. Features of later versions are unavailable until the flag is removed. The
     /// flag never lowers the cluster version
     #[arg(long, value_name = "VERSION", value_parser = units::cluster_version)]

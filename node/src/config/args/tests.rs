@@ -190,6 +190,8 @@ fn flag_errors_name_the_invalid_flag_and_value_and_give_a_remedy() {
     };
     for (words, parts) in [
         (&["--client-cert-auth=yes"][..], &["--client-cert-auth", "\"yes\"", "true"][..]),
+        (&["--bcrypt-cost=3"], &["--bcrypt-cost", "\"3\"", "4 to 31"]),
+        (&["--auth-token=oauth"], &["--auth-token", "\"oauth\"", "simple"]),
         (&["--log-level=inf"], &["--log-level", "\"inf\"", "warn"]),
         (&["--wal-dir=/fast"], &["--wal-dir=/fast is refused", "--data-dir"]),
         (&["--audit-log-level=reads"], &["--audit-log-level", "reads", "writes"]),
@@ -255,18 +257,25 @@ fn a_configuration_file_does_not_cancel_a_restore() {
 
 #[test]
 fn max_cluster_version_is_read_from_every_source_and_must_be_a_known_version() {
-    let (file, variable) = ("--config-file=etcd.yaml", [("QUORATE_MAX_CLUSTER_VERSION", "0.1")]);
+    let (file, variable) = ("--config-file=etcd.yaml", [("QUORATE_MAX_CLUSTER_VERSION", "0.7")]);
     for args in [
-        by_words(&["--max-cluster-version", "v0.1.3"]),
+        by_words(&["--max-cluster-version", "v0.7.3"]),
         by_variables(&variable),
-        read(&[file], &[], "max-cluster-version: 0.1").expect("valid"),
+        read(&[file], &[], "max-cluster-version: 0.7").expect("valid"),
         read(&[file], &variable, "name: a").expect("valid"),
     ] {
-        assert_eq!(args.version_max(), ClusterVersion::new(0, 1));
+        assert_eq!(args.version_max(), ClusterVersion::new(0, 7));
     }
-    for bad in ["0.0", "3.5", "1", "latest", "0,1", "0.1.x"] {
+    for bad in ["3.5", "1", "latest", "0,1", "0.7.x"] {
         let error = read(&["--max-cluster-version", bad], &[], "").expect_err(bad);
-        assert!(["--max-cluster-version", bad, "from 0.1"].iter().all(|part| error.contains(part)), "{error}");
+        assert!(["--max-cluster-version", bad, "from 0.7"].iter().all(|part| error.contains(part)), "{error}");
+    }
+    for old in ["0.0", "0.6"] {
+        let error = read(&["--max-cluster-version", old], &[], "").expect_err(old);
+        assert!(
+            ["--max-cluster-version", old, "use 0.7", "upgrades.md"].iter().all(|part| error.contains(part)),
+            "{error}"
+        );
     }
 }
 

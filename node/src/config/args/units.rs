@@ -3,7 +3,6 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use quorate_member::cluster_version::FIRST_RELEASE;
 use quorate_state::ClusterVersion;
 
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
@@ -34,7 +33,7 @@ pub(super) fn size<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, String> {
     })
 }
 
-/// Parses a cluster version such as `0.1`, or a release name such as `v0.1.3`. An unknown version is rejected, because
+/// Parses a cluster version such as `0.7`, or a release name such as `v0.7.3`. An unknown version is rejected, because
 /// it would have no effect as the value of `--max-cluster-version`.
 pub(super) fn cluster_version(text: &str) -> Result<ClusterVersion, String> {
     let numbers: Result<Vec<u16>, _> = text.strip_prefix('v').unwrap_or(text).split('.').map(str::parse).collect();
@@ -42,9 +41,15 @@ pub(super) fn cluster_version(text: &str) -> Result<ClusterVersion, String> {
         Ok(&[major, minor] | &[major, minor, _]) => Some(ClusterVersion::new(major, minor)),
         _ => None,
     };
-    let newest = ClusterVersion::SUPPORTED;
-    let known = version.filter(|version| (FIRST_RELEASE..=newest).contains(version));
-    known.ok_or_else(|| format!("use a cluster version from {FIRST_RELEASE} to {newest}"))
+    let (floor, newest) = (ClusterVersion::FLOOR, ClusterVersion::SUPPORTED);
+    match version {
+        Some(version) if version < floor => Err(format!(
+            "this release needs cluster version {floor} or later: use {floor}, or remove the limit. If the cluster is \
+             still at {version}, first follow docs/operate/upgrades.md#upgrade-from-before-07"
+        )),
+        Some(version) if version <= newest => Ok(version),
+        _ => Err(format!("use a cluster version from {floor} to {newest}")),
+    }
 }
 
 /// Parses a log level, including etcd's and syslog's names, or a per-module filter. Anything else is rejected, because

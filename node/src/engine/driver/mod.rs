@@ -21,7 +21,6 @@ use quorate_member::{CallError, Member, MemberEffect, MemberInput, OwnSpace, Rea
 use quorate_raft::io::{RaftEvent, ReadMode};
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Record, SnapshotMeta, Time, Token, WriteSeq};
 use quorate_raft::wire::Msg;
-use quorate_state::ClusterVersion;
 use tokio::sync::oneshot;
 
 use crate::engine::shared::Shared;
@@ -42,7 +41,7 @@ const UNSEEN_MAX: usize = 256;
 /// Interval for closing connections to removed members, and for collecting the versions of connected members and the
 /// blocked links.
 const SWEEP_EVERY_US: u64 = 500_000;
-/// The interval that replaces `SWEEP_EVERY_US` while a new cluster waits for its first cluster version.
+/// The interval that replaces `SWEEP_EVERY_US` while clients wait for the cluster version to reach its floor.
 const FIRST_SWEEPS_US: u64 = 10_000;
 
 /// The destinations of the member's effects.
@@ -53,8 +52,6 @@ pub(crate) struct Outlets {
     pub shared: Arc<Shared>,
     pub is_activated: bool,
     pub starting_point: StartingPoint,
-    /// The cluster version that the data directory recorded when the process started.
-    pub version_at_start: ClusterVersion,
 }
 
 /// A caller that waits for a response from the driver. The callers of writes wait in [`Shared`] instead, where the
@@ -146,7 +143,7 @@ impl Worker for Driver {
 impl Driver {
     pub(crate) fn new(member: Member, inbox: Inputs, clock: DriverClock, mut out: Outlets) -> Driver {
         out.peers.set_members(member.config());
-        out.peers.set_facts(member.admission_facts(out.version_at_start));
+        out.peers.set_dataset_id(member.dataset_id());
         Driver {
             reads: member.read_batches(),
             member,
@@ -174,22 +171,18 @@ impl Driver {
         self.note_space()?;
         self.tick()?;
         let now = (self.clock)();
-        let sweep_every_us = if self.member.needs_first_version() { FIRST_SWEEPS_US } else { SWEEP_EVERY_US };
+        let sweep_every_us = if self.member.must_raise_to_floor() { FIRST_SWEEPS_US } else { SWEEP_EVERY_US };
         if now.since(self.swept) >= sweep_every_us {
             self.swept = now;
             self.out.peers.forget_removed_members(now, self.member.config());
             self.step(now, MemberInput::Versions(self.out.peers.versions()))?;
             self.step(now, MemberInput::BlockedLinks(self.out.peers.check_links(now)))?;
-            self.share_facts();
+            self.out.peers.set_dataset_id(self.member.dataset_id());
         }
         self.submit(now)?;
         self.submit_commits(thread);
         self.publish_if_due(now);
         Ok(())
-    }
-
-    fn share_facts(&self) {
-        self.out.peers.set_facts(self.member.admission_facts(self.out.version_at_start));
     }
 
     /// Handles the inputs that have arrived. The clock is read again for each input, so that an input
@@ -494,7 +487,7 @@ impl Driver {
             _ => {}
         }
         self.counts.note(now, event);
-        self.share_facts();
+        self.out.peers.set_dataset_id(self.member.dataset_id());
         self.publish(now);
         // Disconnect the clients, so that they switch to another member instead of waiting here until the process is
         // stopped.

@@ -46,7 +46,6 @@ impl Bench {
             shared: shared.clone(),
             is_activated: true,
             starting_point,
-            version_at_start: quorate_state::ClusterVersion::default(),
         };
         let time = Arc::new(AtomicU64::new(0));
         let clock = {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::types::{MemberId, Membership};
-use quorate_state::{AlarmOrigin, Command, CorruptAlarm, Feature};
+use quorate_state::{AlarmOrigin, Command, CorruptAlarm};
 
 use super::RoundAnswer;
 use crate::engine::handle::Handle;
@@ -29,9 +29,6 @@ fn decide(config: &Membership, hashes: &StateHashes, before: &BTreeSet<MemberId>
 /// Updates the alarms from the results of a round of the check. A failed update is retried in the next round.
 pub(super) async fn update(handle: &Handle, answers: &[RoundAnswer]) {
     let (state, config) = (handle.overview(), handle.status().raft.committed_config.config.clone());
-    if state.require(Feature::CorruptAlarm).is_err() {
-        return;
-    }
     let hash = |(member, _, answer): &RoundAnswer| match answer {
         CheckAnswer::Seen { state_hash, .. } => Some((*member, (*state_hash)?)),
         _ => None,

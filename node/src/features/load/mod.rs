@@ -21,7 +21,6 @@ use futures::future::join_all;
 use prost::Message;
 use quorate_proto::quorate::v1::TopResponse;
 use quorate_raft::types::MemberId;
-use quorate_state::ClusterVersion;
 use tokio::sync::Semaphore;
 
 use crate::engine::handle::Handle;
@@ -30,7 +29,7 @@ use crate::transport::{LoadLinks, Local, PeerLoadRequest};
 
 use report::MemberLoad;
 pub(crate) use report::TopQuery;
-pub(crate) use states::{OLDER_RELEASE, STATE_WITHIN};
+pub(crate) use states::STATE_WITHIN;
 pub(crate) use tables::LoadSample;
 use window::LoadWindow;
 pub(crate) use window::WINDOW_SECONDS_MAX;
@@ -43,8 +42,6 @@ pub struct LoadService {
     local: Arc<Local>,
     peers: LoadLinks,
     own: OwnLoad,
-    /// The cluster version that the data directory recorded. The state can have an older one until a leader is heard.
-    version_at_start: ClusterVersion,
 }
 
 #[derive(Clone, Debug)]
@@ -70,18 +67,13 @@ impl OwnLoad {
 }
 
 impl LoadService {
-    pub(crate) fn start(
-        handle: Handle,
-        local: Arc<Local>,
-        version_at_start: ClusterVersion,
-        is_enabled: bool,
-    ) -> Arc<LoadService> {
+    pub(crate) fn start(handle: Handle, local: Arc<Local>, is_enabled: bool) -> Arc<LoadService> {
         let window = is_enabled.then(|| Arc::new(LoadWindow::new(clock::now().0)));
         let own = OwnLoad { window, summarizing: Arc::new(Semaphore::new(1)) };
         local.handlers.load.set(own.clone(), |own, window_seconds| async move {
             Bytes::from(own.summary(window_seconds).await.encode_to_vec())
         });
-        Arc::new(LoadService { handle, peers: LoadLinks::new(local.clone()), local, own, version_at_start })
+        Arc::new(LoadService { handle, peers: LoadLinks::new(local.clone()), local, own })
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
@@ -102,10 +94,6 @@ impl LoadService {
         members.push((identity.member_id, identity.name.clone()));
         members.sort_by(|a, b| a.1.cmp(&b.1));
         members
-    }
-
-    fn version_of(&self, member: MemberId) -> Result<ClusterVersion, &'static str> {
-        self.local.versions.of(member).ok_or("it is not connected")
     }
 
     async fn ask<T: Message + Default>(&self, member: MemberId, question: PeerLoadRequest) -> Result<T, &'static str> {
@@ -132,9 +120,7 @@ impl LoadService {
         let summary = if member == self.handle.identity().member_id {
             self.own.clone().summary(window_seconds).await
         } else {
-            if self.version_of(member)? < ClusterVersion::V0_4 {
-                return Err("it runs a release before 0.4");
-            }
+            self.local.versions.of(member).ok_or("it is not connected")?;
             self.ask(member, PeerLoadRequest::Summary { window_seconds }).await?
         };
         if summary.window_ms == 0 { Err("it runs with --disable-load-accounting") } else { Ok(summary) }

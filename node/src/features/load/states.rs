@@ -8,15 +8,12 @@ use prost::Message;
 use quorate_proto::quorate::v1::MemberState;
 use quorate_proto::quorate::v1::peer_contact::Failure;
 use quorate_raft::types::{MemberId, Membership, Time};
-use quorate_state::ClusterVersion;
 
 use super::{LoadService, NO_RESPONSE};
 use crate::features::transactions::unix_ms;
 use crate::system::clock;
 use crate::transport::{ConnectionPurpose, PeerLoadRequest};
 
-/// Why the state of a running member can be missing.
-pub(crate) const OLDER_RELEASE: &str = "it or the cluster is limited to a version below 0.5";
 /// How long a client's call waits for another member.
 pub(crate) const STATE_WITHIN: Duration = Duration::from_millis(1_200);
 /// The time limit for asking the members that have responded about one that has not.
@@ -51,7 +48,7 @@ impl LoadService {
         for (&id, info) in config.members.iter().filter(|(id, _)| **id != self.handle.identity().member_id) {
             let name = if info.name.is_empty() { format!("{:x}", id.0) } else { info.name.clone() };
             let missing = move |error| MemberState { id: id.0, name, error, ..MemberState::default() };
-            asked.push(async move { self.ask_state(config, id, parts, limit).await.unwrap_or_else(missing) });
+            asked.push(async move { self.ask_state(id, parts, limit).await.unwrap_or_else(missing) });
         }
         let mut states: Vec<(Time, MemberState)> = join_all(asked).await.into_iter().map(|one| (began, one)).collect();
         // Only newer reports can show whether the others have heard from a silent member since it was asked.
@@ -77,49 +74,17 @@ impl LoadService {
         }
     }
 
-    /// Returns why the member must not be asked.
-    fn obstacle(&self, config: &Membership, member: MemberId) -> Option<String> {
-        // Only the handshake of a control connection checks this member's data directory in full.
-        if !self.local.traffic.of(member).contact().is_connected() {
-            return Some(self.last_error(member));
-        }
-        let agreed = self.handle.overview().cluster_version().max(self.version_at_start);
-        let own = &self.local.hello;
-        let announced = |id: &MemberId| if *id == own.member { Some(own.version) } else { self.version_of(*id).ok() };
-        let is_supported_by_all = config.members.keys().all(|id| announced(id) >= Some(ClusterVersion::V0_5));
-        // The cluster version is outdated after a restart, and rises only shortly after the last member has started.
-        let is_binding = !is_supported_by_all
-            && self.handle.read_needed_after_start().is_none()
-            && config.members.values().all(|info| !info.client_urls.is_empty());
-        match self.version_of(member) {
-            Ok(announced) if announced >= ClusterVersion::V0_5 && !is_binding => None,
-            Ok(announced) => (announced.min(agreed) < ClusterVersion::V0_5).then(|| OLDER_RELEASE.to_owned()),
-            Err(why) => (agreed < ClusterVersion::V0_5).then(|| why.to_owned()),
-        }
-    }
-
     fn last_error(&self, member: MemberId) -> String {
         self.local.traffic.of(member).contact().error().map_or(NO_RESPONSE, |(_, why)| why).to_owned()
     }
 
-    async fn ask_state(
-        &self,
-        config: &Membership,
-        member: MemberId,
-        parts: u32,
-        limit: Duration,
-    ) -> Result<MemberState, String> {
+    async fn ask_state(&self, member: MemberId, parts: u32, limit: Duration) -> Result<MemberState, String> {
         let (traffic, began) = (self.local.traffic.of(member), clock::now());
-        if let Some(why) = self.obstacle(config, member) {
-            // The connections of a frozen member stay open. Release 0.4 can show that it runs by answering another
-            // question.
-            let can_probe =
-                why == OLDER_RELEASE && self.version_of(member).is_ok_and(|known| known >= ClusterVersion::V0_4);
-            let probe = self.peers.ask(member, PeerLoadRequest::Summary { window_seconds: 1 });
-            let is_silent = can_probe && !matches!(tokio::time::timeout(limit, probe).await, Ok(Some(_)));
-            let error = is_silent.then(|| (Failure::NoResponse, NO_RESPONSE.to_owned()));
-            traffic.contact().note(began, ConnectionPurpose::Load, error.clone());
-            return Err(error.map_or(why, |(_, why)| why));
+        // Only the handshake of a control connection checks this member's data directory in full.
+        if !traffic.contact().is_connected() {
+            let why = self.last_error(member);
+            traffic.contact().note(began, ConnectionPurpose::Load, None);
+            return Err(why);
         }
         let answer =
             tokio::time::timeout(limit, self.ask::<MemberState>(member, PeerLoadRequest::State { parts })).await;
@@ -130,7 +95,7 @@ impl LoadService {
                 contact.note(now, ConnectionPurpose::Load, None);
                 contact.note_heard(now);
                 let sent_ms = now_ms.saturating_sub(now.since(began).div_ceil(1_000));
-                contact.clock_offset_ms = (state.time_ms > 0).then(|| clock_offset_ms(sent_ms, state.time_ms, now_ms));
+                contact.clock_offset_ms = Some(clock_offset_ms(sent_ms, state.time_ms, now_ms));
                 Ok(state)
             }
             Err(why) => {

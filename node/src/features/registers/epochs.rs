@@ -15,7 +15,7 @@ use quorate_raft::io::{Change, Refusal};
 use quorate_raft::types::{ConfigId, MemberId};
 use quorate_register::quorum::FIXED_MAX;
 use quorate_register::{Epoch, EpochRequest, FixedQuorum, RegisterRequest, RegisterTransfer, epoch};
-use quorate_state::{Command, Feature, Overview};
+use quorate_state::{Command, Overview};
 use tokio::time::{Instant, sleep};
 
 use super::closure::ClosureTimer;
@@ -80,10 +80,7 @@ impl Registers {
                 continue;
             }
             let config = &status.raft.committed_config.config;
-            if status.raft.role != RoleName::Leader
-                || config.is_joint()
-                || overview.require(Feature::Registers).is_err()
-            {
+            if status.raft.role != RoleName::Leader || config.is_joint() {
                 continue;
             }
             let fixed: Vec<FixedQuorum> = fixed_quorums(&overview).take(FIXED_MAX).collect();

@@ -23,8 +23,7 @@ pub(crate) fn no_vote(why: AbortReason) -> pb::PrepareResponse {
     pb::PrepareResponse { reason: why.message, abort_cause, ..Default::default() }
 }
 
-/// Returns the abort reason in a participant's no vote. Participants that run a release before 0.4 send only `message`
-/// and no `cause`.
+/// Returns the abort reason in a participant's no vote.
 pub(super) fn of_vote(message: &str, cause: Option<pb::AbortCause>) -> AbortReason {
     let pb::AbortCause { kind, statement, sqlstate, key, .. } = cause.unwrap_or_default();
     let cause = AbortCause {

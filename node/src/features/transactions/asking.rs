@@ -8,7 +8,7 @@ use quorate_commit::{
     Ballot, ClusterHistory, Enlisted, Protocol, TransactionAge, TransactionId, TransactionRecord, Victim,
 };
 use quorate_proto::quorate::v1 as pb;
-use quorate_state::Command;
+use quorate_state::{Command, TransactionCommand};
 use tonic::Status;
 
 use super::wire::{ShareCaller, participant_to_wire, to_wire};
@@ -132,7 +132,11 @@ impl Transactions {
         let id = victim.id;
         tracing::info!(victim = %id, "{}", victim.why);
         let aborted = if id.coordinator == self.own() {
-            let command = Command::Transaction(self.step(id.coordinator.incarnation, id.number, victim.abort_step()));
+            let command = Command::Transaction(TransactionCommand::step(
+                id.coordinator.incarnation,
+                id.number,
+                victim.abort_step(),
+            ));
             self.handle.propose(&command).await.map(drop).map_err(|error| error.to_string())
         } else {
             self.ask_to_give_way(id, victim.why).await.map_err(|status| status.message().to_owned())

@@ -89,7 +89,7 @@ async fn ask_member(mut client: Client, id: TransactionId) -> MemberAnswers {
 pub(crate) struct ClusterReports {
     /// One entry for each cluster, which is `None` if no member identified itself.
     pub(crate) evidence: Vec<Option<TransactionEvidence>>,
-    /// The names of the reachable clusters that did not report, although their release supports it.
+    /// The names of the reachable clusters that did not report.
     pub(crate) missing: Vec<String>,
 }
 
@@ -99,8 +99,6 @@ impl ClusterReports {
             return self.evidence.push(Some(evidence.clone()));
         }
         let could_report = |member: &MemberAnswers| match member.evidence {
-            // Release 0.1 has no `Inspect`.
-            Err(Code::Unimplemented) => false,
             Err(Code::Unauthenticated | Code::PermissionDenied) => true,
             _ => member.history.is_some(),
         };
@@ -122,13 +120,11 @@ mod tests {
         let reporting = || MemberAnswers { evidence: Ok(TransactionEvidence::default()), history };
         let failing = |code, history| MemberAnswers { evidence: Err(code), history };
         let (dead, slow) = (|| failing(Code::Unavailable, None), || failing(Code::DeadlineExceeded, history));
-        let release_0_1 = || failing(Code::Unimplemented, history);
         for (members, has_evidence, is_missing) in [
             (vec![slow(), reporting()], true, false),
             (vec![dead(), dead()], false, false),
             (vec![dead(), slow()], true, true),
-            (vec![dead(), release_0_1()], true, false),
-            (vec![release_0_1(), slow()], true, true),
+            (vec![dead(), failing(Code::Unimplemented, history)], true, true),
             (vec![failing(Code::PermissionDenied, None)], false, true),
             (vec![failing(Code::Unauthenticated, None)], false, true),
         ] {

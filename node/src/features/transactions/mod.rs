@@ -23,9 +23,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_commit::doubt::ASK_EVERY_MS;
 use quorate_commit::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantResponse};
 use quorate_commit::resolution::adopt;
-use quorate_commit::{
-    AbortKind, AbortReason, ClusterHistory, CoordinatorStep, TransactionId, TransactionRecord, WaitGraph,
-};
+use quorate_commit::{AbortKind, AbortReason, ClusterHistory, TransactionId, TransactionRecord, WaitGraph};
 use quorate_proto::admin::v1::TransactionCounts;
 use quorate_raft::types::Term;
 use quorate_state::{Command, TransactionCommand};
@@ -96,12 +94,6 @@ impl Transactions {
 
     pub(crate) fn cluster(&self) -> u64 {
         self.handle.identity().cluster_id
-    }
-
-    /// Builds the command that applies `step` to a transaction record. The command uses an encoding that every member
-    /// can decode.
-    pub(crate) fn step(&self, incarnation: u64, number: u64, step: CoordinatorStep) -> TransactionCommand {
-        TransactionCommand::step_for(self.handle.overview().cluster_version(), incarnation, number, step)
     }
 
     fn waits(&self) -> MutexGuard<'_, WaitGraph> {
@@ -219,7 +211,7 @@ impl Transactions {
                 asking.spawn(async move { (ask, this.ask(id, &record, ask).await) });
             }
             if let Some(step) = moves.step {
-                self.take_step(self.step(tenure.incarnation, id.number, step), drive).await;
+                self.take_step(TransactionCommand::step(tenure.incarnation, id.number, step), drive).await;
                 while let Some(Ok(heard)) = asking.try_join_next() {
                     self.hear(drive, heard, &mut victims);
                 }

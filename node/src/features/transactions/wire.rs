@@ -9,8 +9,7 @@ use quorate_proto::quorate::v1::agree_response::Answer;
 use quorate_proto::quorate::v1::fate_response::Fate as WireFate;
 use quorate_proto::quorate::v1::inspect_response::ShareState;
 
-/// The header that carries the setting `participant-secret/NAME`. Older members would refuse a header name that begins
-/// with `quorate-`.
+/// The header that carries the setting `participant-secret/NAME`.
 pub(crate) const SECRET_HEADER: &str = "participant-secret";
 
 /// The roles of the client that began the transaction. The coordinator's transaction record stores this message

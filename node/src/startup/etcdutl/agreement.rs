@@ -135,7 +135,7 @@ impl RestoreProposer<'_> {
             Ok(RestoreReply::Added | RestoreReply::Busy | RestoreReply::OtherSetup) => false,
             // The flag overrides a member that runs without a quorum, as it does in a recovery.
             Ok(_) => self.args.force_new_cluster,
-            // A member before release 0.6 closes the connection, but can say that it has a quorum.
+            // A member that did not answer may still be able to say that it has a quorum.
             Err(error) => !is_closed_port(error),
         };
         if !needs_quorum {

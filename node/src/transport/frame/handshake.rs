@@ -36,8 +36,7 @@ pub enum ConnectionPurpose {
     VoteHolds,
     /// Requests the counts of the member's recent client requests.
     Load,
-    /// Agrees on a restore from the output of etcdutl. The caller has no log yet, and releases before 0.6 close the
-    /// connection.
+    /// Agrees on a restore from the output of etcdutl. The caller has no log yet.
     Restore,
 }
 

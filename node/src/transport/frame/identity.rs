@@ -21,7 +21,7 @@ pub enum IdentityMessage {
     NonceRequest { generation: u64 },
     /// The requested nonce, or `None` if the caller has no record of that process start.
     NonceResponse { nonce: Option<u64> },
-    /// The dataset ID of a caller that another cluster has refused. It needs version 0.7.
+    /// The dataset ID of a caller that another cluster has refused.
     Dataset { id: u64 },
 }
 

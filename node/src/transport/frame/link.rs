@@ -1,4 +1,4 @@
-//! Messages about a control or bulk connection itself. They are sent only if both ends announce version 0.7 or later.
+//! Messages about a control or bulk connection itself.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -96,7 +96,7 @@ pub enum Frame {
         number: u64,
         window_seconds: u32,
     },
-    /// Asks a member of release 0.5 or later for its state. `parts` has a bit for each optional part.
+    /// Asks a member for its state. `parts` has a bit for each optional part.
     StateRequest {
         number: u64,
         parts: u32,

@@ -242,8 +242,7 @@ fn abort_causes_are_stored_from_version_0_4_and_left_out_of_backups() {
         cluster.run(DeleteRange { range: KeyRange::one("lock/1"), prev_kv: false }).unwrap();
         let why = AbortReason::new(AbortKind::Conflict, "locked").with_participant("a").with_key(&"k".into());
         let abort = CoordinatorStep::Abort { why: why.clone() };
-        let command = TransactionCommand::step_for(cluster.0.cluster_version, OLD.incarnation, refused.number, abort);
-        assert!(command.feature().since() <= cluster.0.cluster_version);
+        let command = TransactionCommand::step(OLD.incarnation, refused.number, abort);
         cluster.transact(command).unwrap();
         let finished = cluster.step(refused, CoordinatorStep::Finish { revisions: vec![0] });
         assert_eq!((finished.why, finished.cause), (why.message, why.cause.filter(|_| is_stored)));

@@ -1,9 +1,11 @@
-//! The cluster version, and the features that it gates.
+//! The cluster version, and the rules for replaying the entries of earlier versions.
 //!
-//! A command may enter the log only when every member can apply it. [`crate::Command::ClusterVersion`] raises the
-//! agreed version at one log index. Before that index, the state machine rejects the commands that need the new
-//! version. The version never decreases, because the log may already contain entries that a program of a lower version
-//! must not apply.
+//! [`crate::Command::ClusterVersion`] raises the agreed version at one log index. The version never decreases, because
+//! the log may already contain entries that a program of a lower version must not apply.
+//!
+//! A member proposes nothing below [`ClusterVersion::FLOOR`], but it still applies entries of every earlier version: at
+//! a start, in a point-in-time restore, on a replica and in a salvage. Each entry must then have the result that it had
+//! when it was first applied, so a `Feature` and its checks are never removed or changed.
 
 use std::fmt;
 
@@ -18,15 +20,6 @@ impl ClusterVersion {
     pub const fn new(major: u16, minor: u16) -> ClusterVersion {
         ClusterVersion { major, minor }
     }
-
-    /// The version of release 0.4. Its set of features is final.
-    pub const V0_4: ClusterVersion = ClusterVersion::new(0, 4);
-
-    /// The version of release 0.5. Its set of features is final.
-    pub const V0_5: ClusterVersion = ClusterVersion::new(0, 5);
-
-    /// The version of release 0.6. Its set of features is final.
-    pub const V0_6: ClusterVersion = ClusterVersion::new(0, 6);
 
     /// The version of release 0.7. Its set of features is final.
     pub const V0_7: ClusterVersion = ClusterVersion::new(0, 7);
@@ -49,9 +42,9 @@ impl fmt::Display for ClusterVersion {
     }
 }
 
-/// A behavior that is enabled only when all members support it.
+/// A behavior of the state machine that entries have only from a certain cluster version on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Feature {
+pub(crate) enum Feature {
     /// Replicated alarms that an administrator raises, and that every member enforces when it applies a command.
     RaisedAlarms,
     /// Leases, and the keys that are attached to them.
@@ -87,8 +80,6 @@ pub enum Feature {
     /// A small write frees only a few compacted versions. The rest are freed by compaction entries that the leader
     /// proposes.
     PacedCompaction,
-    /// A read can ask the other members to delay their votes on cross-cluster transactions that write its keys.
-    VoteHolds,
     /// A write that requires a lock is refused while a prepared transaction deletes a key in the lock's wait queue that
     /// determines the lock holder.
     SettledFences,
@@ -109,8 +100,6 @@ pub enum Feature {
     /// A session does not store the response of a transaction with long reads, so that only one member must evaluate
     /// them.
     DeferredReads,
-    /// A write through the admin port names the person who made it.
-    NamedAdministrators,
     /// A cluster that has prepared a transaction stores the list of its participants.
     ParticipantLists,
     /// Other users cannot use a lease in a way that blocks its owner.
@@ -121,7 +110,7 @@ pub enum Feature {
 
 impl Feature {
     /// The first version that supports the feature.
-    pub const fn since(self) -> ClusterVersion {
+    pub(crate) const fn since(self) -> ClusterVersion {
         match self {
             Feature::RaisedAlarms
             | Feature::Leases
@@ -135,15 +124,14 @@ impl Feature {
             | Feature::RevisionBumps => ClusterVersion::new(0, 1),
             Feature::CombinedGuarantees | Feature::ReplacedKeys | Feature::Restore => ClusterVersion::new(0, 2),
             Feature::Authentication | Feature::CorruptAlarm | Feature::PacedCompaction => ClusterVersion::new(0, 3),
-            Feature::VoteHolds
-            | Feature::SettledFences
+            Feature::SettledFences
             | Feature::AbortCauses
             | Feature::Quotas
             | Feature::SharedLocks
             | Feature::Replicas
-            | Feature::RecordedRestores => ClusterVersion::V0_4,
-            Feature::FoundingIds | Feature::DeferredReads | Feature::NamedAdministrators => ClusterVersion::V0_5,
-            Feature::ParticipantLists | Feature::LeaseOwners | Feature::CorrectedClocks => ClusterVersion::V0_6,
+            | Feature::RecordedRestores => ClusterVersion::new(0, 4),
+            Feature::FoundingIds | Feature::DeferredReads => ClusterVersion::new(0, 5),
+            Feature::ParticipantLists | Feature::LeaseOwners | Feature::CorrectedClocks => ClusterVersion::new(0, 6),
         }
     }
 }

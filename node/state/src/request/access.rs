@@ -11,7 +11,6 @@
 use bytes::Bytes;
 
 use crate::model::auth::Caller;
-use crate::model::cluster_version::Feature;
 use crate::model::command::Command;
 use crate::model::error::{AuthError, StateError};
 use crate::model::response::Response;
@@ -176,11 +175,11 @@ pub fn admit_write(command: &Command, caller: &Caller, state: &Overview, is_late
 
 /// Returns the caller of a write that a client of the admin port makes for the person `name`, or `None` if the write
 /// cannot name a person. Only writes of keys do, because the name is needed only for their history.
-pub fn named_administrator(name: &[u8], command: &Command, state: &Overview) -> Option<Caller> {
+pub fn named_administrator(name: &[u8], command: &Command) -> Option<Caller> {
     const NAME_BYTES_MAX: usize = 256;
     let write = if let Command::Guarded { write, .. } = command { write } else { command };
     let writes_keys = matches!(write, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_));
-    (writes_keys && !name.is_empty() && state.require(Feature::NamedAdministrators).is_ok())
+    (writes_keys && !name.is_empty())
         .then(|| Caller::Administrator { name: Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]) })
 }
 
@@ -197,8 +196,7 @@ pub fn lacked_caller(
         && needs_caller(caller, state)
 }
 
-/// Whether a command must carry its caller. The caller is omitted until the first user or role is added. Until then,
-/// the cluster may contain members of earlier releases, which cannot decode a caller.
+/// Whether a command must carry its caller. The caller is omitted until the first user or role is added.
 fn needs_caller(caller: &Caller, state: &Overview) -> bool {
     state.catalog().auth().is_in_use() && *caller != Caller::Anonymous
 }

@@ -30,7 +30,6 @@ use quorate_commit::{ClusterHistory, ParticipantState, TransactionId};
 use super::query::ReadQuery;
 use crate::live::StateReader;
 use crate::model::auth::Caller;
-use crate::model::cluster_version::Feature;
 use crate::model::error::AuthError;
 use crate::model::kv::KeyRange;
 use crate::view::{Overview, View};
@@ -201,9 +200,7 @@ impl ReadValidation {
         if is_one_key || writers.is_empty() {
             return Some(ReadProgress::Answer(view));
         }
-        if view.require(Feature::VoteHolds).is_ok() {
-            out.push(ReadEffect::HoldVotes(ranges));
-        }
+        out.push(ReadEffect::HoldVotes(ranges));
         self.writers = awaited_writers(&view, writers, now_ms);
         (self.view, self.round, self.round_began_ms) = (Some(view), self.round + 1, now_ms);
         None

@@ -53,7 +53,7 @@ pub(crate) struct State<S> {
 
 impl<S> State<S> {
     /// Fails unless the cluster version supports `feature`.
-    pub fn require(&self, feature: Feature) -> Result<(), StateError> {
+    pub(crate) fn require(&self, feature: Feature) -> Result<(), StateError> {
         if self.cluster_version >= feature.since() { Ok(()) } else { Err(StateError::NotAllMembersCan) }
     }
 }

@@ -8,7 +8,7 @@ use quorate_commit::coordinator::fate_of;
 use quorate_commit::{ClusterHistory, Fate, TransactionId};
 
 use crate::model::auth::Caller;
-use crate::model::cluster_version::{ClusterVersion, Feature};
+use crate::model::cluster_version::ClusterVersion;
 use crate::model::command::Command;
 use crate::model::error::{AuthError, StateError};
 use crate::model::hash;
@@ -50,13 +50,6 @@ impl Overview {
     /// only a further write lets a compaction free them.
     pub fn charged_bytes(&self) -> u64 {
         self.state.size_bytes - self.state.store.compacted_tombstone_bytes
-    }
-
-    /// Returns this state at the highest cluster version that this program supports, if permissions could then differ.
-    pub fn after_upgrade(&self) -> Option<Overview> {
-        let cluster_version = ClusterVersion::SUPPORTED;
-        let may_differ = self.cluster_version() < cluster_version && self.catalog().auth().is_enabled();
-        may_differ.then(|| View::of(State { cluster_version, ..self.state.clone() }))
     }
 }
 
@@ -117,13 +110,6 @@ impl<S> View<S> {
     /// The cluster version as of this view's applied index.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.state.cluster_version
-    }
-
-    /// # Errors
-    /// Returns [`StateError::NotAllMembersCan`] if the cluster version is too low for `feature`. In that case, a
-    /// command that uses the feature must not be proposed.
-    pub fn require(&self, feature: Feature) -> Result<(), StateError> {
-        self.state.require(feature)
     }
 
     /// Members for which an administrator has raised the NOSPACE alarm, in ascending order. Any such alarm blocks

@@ -27,7 +27,7 @@ fn make_root(user: &'static str) -> AuthCommand {
 fn machine(commands: impl IntoIterator<Item = AuthCommand>) -> Machine {
     let mut machine = Machine::new();
     let commands = commands.into_iter().map(|command| Command::Auth(command).on_behalf_of(Caller::System));
-    for command in [Command::ClusterVersion(ClusterVersion::V0_4)].into_iter().chain(commands) {
+    for command in [Command::ClusterVersion(ClusterVersion::new(0, 4))].into_iter().chain(commands) {
         machine.apply(machine.applied_index() + 1, 1, Some(&command)).outcome.unwrap();
     }
     machine
@@ -157,14 +157,11 @@ fn a_write_includes_its_caller_once_the_member_knows_that_users_exist() {
 }
 
 #[test]
-fn only_a_write_of_keys_names_an_administrator_and_only_from_cluster_version_0_5() {
-    let (mut state, put) = (enabled([]), Command::Put(Put { key: "k".into(), ..Put::default() }));
-    assert_eq!(named_administrator(b"ann", &put, &state.overview()), None);
-    state.apply(state.applied_index() + 1, 1, Some(&Command::ClusterVersion(ClusterVersion::V0_5))).outcome.unwrap();
-    let state = state.overview();
-    assert_eq!(named_administrator(b"ann", &put, &state), Some(Caller::Administrator { name: "ann".into() }));
-    assert_eq!(named_administrator(b"", &put, &state), None);
-    assert_eq!(named_administrator(b"ann", &Command::LeaseRevoke { id: 1 }, &state), None);
+fn only_a_write_of_keys_names_an_administrator() {
+    let put = Command::Put(Put { key: "k".into(), ..Put::default() });
+    assert_eq!(named_administrator(b"ann", &put), Some(Caller::Administrator { name: "ann".into() }));
+    assert_eq!(named_administrator(b"", &put), None);
+    assert_eq!(named_administrator(b"ann", &Command::LeaseRevoke { id: 1 }), None);
 }
 
 #[test]

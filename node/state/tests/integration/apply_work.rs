@@ -113,7 +113,7 @@ fn many_reads_and_compares_of_one_range_cost_at_most_one_scan() {
     let reads = txn(nested(txn(vec![TxnOp::Range(newest()); 10])).into_iter().chain([put(0)]));
     let compares = txn(nested(Txn { compares: (0..10).map(exists_from).collect(), ..Txn::default() }));
     for (command, scanned) in [(reads.clone().into(), 0), (with_request_id(reads), 0), (compares.into(), KEYS)] {
-        let mut machine = filled::<CountingStore>(ClusterVersion::V0_5);
+        let mut machine = filled::<CountingStore>(ClusterVersion::new(0, 5));
         SCANNED.set(0);
         apply(&mut machine, &command);
         assert_eq!(SCANNED.get(), scanned);
@@ -125,7 +125,7 @@ fn a_deferred_read_sees_exactly_the_earlier_operations_even_after_a_compaction()
     let delete = TxnOp::DeleteRange(DeleteRange { range: KeyRange::new(key(0), key(10)), prev_kv: false });
     let (read, old) = (TxnOp::Range(newest()), TxnOp::Range(Range { revision: 2, ..newest() }));
     let ops = [read.clone(), put(30), read.clone(), TxnOp::Txn(txn([put(20), read.clone()])), delete, read, old];
-    let mut machine: Machine = filled(ClusterVersion::V0_5);
+    let mut machine: Machine = filled(ClusterVersion::new(0, 5));
     let mut response = apply(&mut machine, &txn(ops).into());
     assert!(!response.is_complete());
     apply(&mut machine, &Command::LeaseRevoke { id: 1 });
@@ -147,11 +147,11 @@ fn a_deferred_read_sees_exactly_the_earlier_operations_even_after_a_compaction()
 #[test]
 fn a_session_stores_the_result_of_a_long_read_only_before_cluster_version_0_5() {
     let command = with_request_id(txn([put(0), TxnOp::Range(newest())]));
-    let mut old: Machine = filled(ClusterVersion::V0_4);
+    let mut old: Machine = filled(ClusterVersion::new(0, 4));
     let first = apply(&mut old, &command);
     assert!(first.is_complete());
     assert_eq!(apply(&mut old, &command), first);
-    let mut new: Machine = filled(ClusterVersion::V0_5);
+    let mut new: Machine = filled(ClusterVersion::new(0, 5));
     let mut deferred = apply(&mut new, &command);
     deferred.complete();
     assert_eq!(deferred, first);
@@ -184,7 +184,7 @@ fn many_range_compares_have_the_same_results_as_in_the_model() {
 
 #[test]
 fn only_writes_that_visit_many_keys_are_paced_and_charged() {
-    let view = filled::<TreeStore>(ClusterVersion::V0_5).view();
+    let view = filled::<TreeStore>(ClusterVersion::new(0, 5)).view();
     let delete = |range| Command::DeleteRange(DeleteRange { range, prev_kv: true });
     let fence = Some(Fence { lock_key: key(0), token: 2 });
     let fenced = Command::Guarded { guard: Guard { fence, request: None }, write: Box::new(txn([put(0)]).into()) };

@@ -337,7 +337,7 @@ fn leases_granted_at_cluster_version_0_3_count_toward_no_users_quota() {
     apply(&mut machine, by("a", grant(1))).unwrap();
     assert_eq!(machine.catalog().len(), entries);
     assert_eq!(apply(&mut machine, by("root", Command::SetQuotas(Vec::new()))), Err(StateError::NotAllMembersCan));
-    apply(&mut machine, Command::ClusterVersion(ClusterVersion::V0_4)).unwrap();
+    apply(&mut machine, Command::ClusterVersion(ClusterVersion::new(0, 4))).unwrap();
     set_quota(&mut machine, "q", "user=a leases=1");
     apply(&mut machine, by("a", grant(2))).unwrap();
     manage(&mut machine, AuthCommand::DeleteUser { user: "a".into() });

@@ -140,7 +140,7 @@ fn a_read_that_ignores_an_undecided_write_does_not_see_later_writes() {
         Compare { range: KeyRange::one("a"), result: CompareResult::Equal, target: CompareTarget::Version(1) };
     let txn = Txn { compares: vec![compare], ..share(TxnOp::Range(range(KeyRange::one("c")))) };
     for query in [ReadQuery::Range(&a_to_c()), ReadQuery::Txn(&txn)] {
-        let mut cluster = Participant::new(ClusterVersion::V0_4);
+        let mut cluster = Participant::new(ClusterVersion::new(0, 4));
         cluster.prepare(id(1), writes("a"));
         let mut read = cluster.read(query);
         assert_eq!(cluster.poll(&mut read), None);
@@ -151,25 +151,23 @@ fn a_read_that_ignores_an_undecided_write_does_not_see_later_writes() {
 }
 
 #[test]
-fn a_read_restarted_by_a_commit_delays_transaction_votes_from_version_0_4() {
-    for (version, holds_votes) in [(ClusterVersion::new(0, 3), false), (ClusterVersion::V0_4, true)] {
-        let (mut cluster, keys) = (Participant::new(version), a_to_c());
-        cluster.prepare(id(1), writes("a"));
-        let mut read = cluster.read(ReadQuery::Range(&keys));
-        assert_eq!((cluster.poll(&mut read), read.holds_votes()), (None, false));
-        cluster.prepare(id(2), writes("b"));
-        cluster.apply(put("c", "new")).unwrap();
-        cluster.decide(id(1), true);
-        assert_eq!((cluster.poll(&mut read), read.holds_votes()), (None, holds_votes));
-        assert_eq!(read.validation.blocker(), Some(id(2)));
-        cluster.decide(id(2), true);
-        assert_eq!(cluster.poll(&mut read), answer("new new new"));
-    }
+fn a_read_restarted_by_a_commit_delays_transaction_votes() {
+    let (mut cluster, keys) = (Participant::new(ClusterVersion::FLOOR), a_to_c());
+    cluster.prepare(id(1), writes("a"));
+    let mut read = cluster.read(ReadQuery::Range(&keys));
+    assert_eq!((cluster.poll(&mut read), read.holds_votes()), (None, false));
+    cluster.prepare(id(2), writes("b"));
+    cluster.apply(put("c", "new")).unwrap();
+    cluster.decide(id(1), true);
+    assert_eq!((cluster.poll(&mut read), read.holds_votes()), (None, true));
+    assert_eq!(read.validation.blocker(), Some(id(2)));
+    cluster.decide(id(2), true);
+    assert_eq!(cluster.poll(&mut read), answer("new new new"));
 }
 
 #[test]
 fn a_report_from_an_earlier_round_does_not_validate_a_later_view() {
-    let (mut cluster, keys) = (Participant::new(ClusterVersion::V0_4), a_to_c());
+    let (mut cluster, keys) = (Participant::new(ClusterVersion::new(0, 4)), a_to_c());
     cluster.prepare(id(1), writes("a"));
     cluster.prepare(id(2), writes("b"));
     let mut read = cluster.read(ReadQuery::Range(&keys));
@@ -189,7 +187,7 @@ fn a_report_from_an_earlier_round_does_not_validate_a_later_view() {
 #[test]
 fn a_reported_decision_is_applied_before_the_read_is_answered() {
     for (fate, commits, values) in [(Fate::Commit, true, "new old old"), (Fate::Abort, false, "old old old")] {
-        let (mut cluster, keys) = (Participant::new(ClusterVersion::V0_4), a_to_c());
+        let (mut cluster, keys) = (Participant::new(ClusterVersion::new(0, 4)), a_to_c());
         cluster.prepare(id(1), writes("a"));
         let mut read = cluster.read(ReadQuery::Range(&keys));
         cluster.poll(&mut read);
@@ -203,7 +201,7 @@ fn a_reported_decision_is_applied_before_the_read_is_answered() {
 
 #[test]
 fn a_single_key_read_waits_for_at_most_one_transaction() {
-    let (mut cluster, key) = (Participant::new(ClusterVersion::V0_4), range(KeyRange::one("a")));
+    let (mut cluster, key) = (Participant::new(ClusterVersion::new(0, 4)), range(KeyRange::one("a")));
     cluster.prepare(id(1), writes("a"));
     let mut read = cluster.read(ReadQuery::Range(&key));
     cluster.decide(id(1), true);
@@ -213,7 +211,7 @@ fn a_single_key_read_waits_for_at_most_one_transaction() {
 
 #[test]
 fn a_waiting_read_is_denied_when_it_loses_its_permission() {
-    let (mut cluster, keys) = (Participant::new(ClusterVersion::V0_4), a_to_c());
+    let (mut cluster, keys) = (Participant::new(ClusterVersion::new(0, 4)), a_to_c());
     cluster.prepare(id(1), writes("a"));
     let mut read = cluster.read(ReadQuery::Range(&keys));
     for command in [
@@ -228,7 +226,7 @@ fn a_waiting_read_is_denied_when_it_loses_its_permission() {
 
 #[test]
 fn a_vote_is_delayed_only_by_earlier_reads_of_keys_that_its_transaction_writes() {
-    let (mut cluster, mut holds) = (Participant::new(ClusterVersion::V0_4), VoteHolds::default());
+    let (mut cluster, mut holds) = (Participant::new(ClusterVersion::new(0, 4)), VoteHolds::default());
     cluster.prepare(id(1), writes("a"));
     let state = cluster.state.reader().overview();
     let hold = |read| HoldUpdate { read, ranges: vec![a_to_c().range] };
@@ -247,7 +245,7 @@ fn a_vote_is_delayed_only_by_earlier_reads_of_keys_that_its_transaction_writes()
 
 #[test]
 fn requests_to_delay_votes_are_ignored_above_the_memory_limit() {
-    let state = Participant::new(ClusterVersion::V0_4).state.reader().overview();
+    let state = Participant::new(ClusterVersion::new(0, 4)).state.reader().overview();
     let mut holds = VoteHolds::default();
     for (read, key) in [(1, "a"), (2, "b")] {
         holds.update(HoldUpdate { read, ranges: vec![KeyRange::one(key), KeyRange::one(vec![0; 3 << 20])] }, 0);
@@ -265,9 +263,9 @@ fn lock(cluster: &mut Participant, key: &'static str) -> Fence {
 fn a_prepared_deletion_in_the_lock_queue_blocks_fenced_writes_from_version_0_4() {
     let (locked, waiting) = (Some(StateError::KeyLocked(id(1))), Some(StateError::LockNotHeld));
     for (version, share, expected) in [
-        (ClusterVersion::V0_4, deletes("lock/1"), [locked, locked]),
-        (ClusterVersion::V0_4, deletes("lock/2"), [None, locked]),
-        (ClusterVersion::V0_4, writes("lock/1"), [None, waiting]),
+        (ClusterVersion::new(0, 4), deletes("lock/1"), [locked, locked]),
+        (ClusterVersion::new(0, 4), deletes("lock/2"), [None, locked]),
+        (ClusterVersion::new(0, 4), writes("lock/1"), [None, waiting]),
         (ClusterVersion::new(0, 3), deletes("lock/1"), [None, waiting]),
     ] {
         let mut cluster = Participant::new(version);
@@ -284,7 +282,7 @@ fn a_prepared_deletion_in_the_lock_queue_blocks_fenced_writes_from_version_0_4()
 #[test]
 fn a_fenced_transaction_commits_only_if_no_other_transaction_deletes_its_lock() {
     for deleter in [OWN, COORDINATOR] {
-        let mut cluster = Participant::new(ClusterVersion::V0_4);
+        let mut cluster = Participant::new(ClusterVersion::new(0, 4));
         let fence = lock(&mut cluster, "lock/1");
         let begin = BeginTransaction {
             client_id: None,

@@ -140,9 +140,9 @@ fn restore_commands_need_cluster_version_0_2() {
 fn the_founding_id_needs_cluster_version_0_5_and_is_set_once() {
     let mut machine = Machine::new();
     let set = |founding_id| Command::Restore(RestoreCommand::SetFoundingId { founding_id });
-    apply(&mut machine, Command::ClusterVersion(ClusterVersion::V0_4)).unwrap();
+    apply(&mut machine, Command::ClusterVersion(ClusterVersion::new(0, 4))).unwrap();
     assert_eq!(apply(&mut machine, set(1)), Err(StateError::NotAllMembersCan));
-    for command in [Command::ClusterVersion(ClusterVersion::V0_5), set(2), set(3)] {
+    for command in [Command::ClusterVersion(ClusterVersion::new(0, 5)), set(2), set(3)] {
         apply(&mut machine, command).unwrap();
     }
     assert_eq!(machine.overview().catalog().founding_id(), Some(2));
@@ -157,15 +157,15 @@ fn revisions_after_a_restore_fit_in_14_digits_and_exceed_those_of_release_0_3() 
     let (original, v0_3) = (cluster(&[("a", 0)]), ClusterVersion::new(0, 3));
     let old = restore(v0_3, &original, NOW_US);
     assert_eq!(old.revision(), 32_774_400_000_007, "a change below version 0.4 would split a mixed cluster");
-    assert!(restore(ClusterVersion::V0_4, &original, NOW_US + 1).revision() > old.revision());
-    assert!(restore(ClusterVersion::V0_4, &original, NOW_US + 15 * 365 * DAY_US).revision() < 10_i64.pow(14));
+    assert!(restore(ClusterVersion::new(0, 4), &original, NOW_US + 1).revision() > old.revision());
+    assert!(restore(ClusterVersion::new(0, 4), &original, NOW_US + 15 * 365 * DAY_US).revision() < 10_i64.pow(14));
 
     // In 2028, release 0.3 derives a higher revision from the clock than cluster version 0.4 does. Later restores must
     // still increase the revision.
     let mut current = restore(v0_3, &original, NOW_US + 365 * DAY_US);
     for day in 366..600 {
         let [earlier, later] =
-            [0, 1_000_000].map(|us| restore(ClusterVersion::V0_4, &current, NOW_US + day * DAY_US + us));
+            [0, 1_000_000].map(|us| restore(ClusterVersion::new(0, 4), &current, NOW_US + day * DAY_US + us));
         assert!(current.revision() < earlier.revision() && earlier.revision() < later.revision());
         current = later;
     }

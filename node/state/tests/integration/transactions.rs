@@ -402,9 +402,9 @@ fn prepare_with_list(message: Addressed) -> TransactionCommand {
 fn the_participants_are_stored_from_version_0_6_and_only_while_the_transaction_is_prepared() {
     let (mut clusters, message, waiting) = (Clusters::new(), to_first(9, 1), to_first(9, 2));
     let stored = |clusters: &Clusters, id| clusters.machines[0].view().catalog().participants(id).len();
-    clusters.apply(0, &Command::ClusterVersion(ClusterVersion::V0_5)).unwrap();
+    clusters.apply(0, &Command::ClusterVersion(ClusterVersion::new(0, 5))).unwrap();
     assert!(clusters.transact(0, prepare_with_list(message)).is_err());
-    clusters.apply(0, &Command::ClusterVersion(ClusterVersion::V0_6)).unwrap();
+    clusters.apply(0, &Command::ClusterVersion(ClusterVersion::new(0, 6))).unwrap();
     for message in [message, waiting] {
         clusters.transact(0, prepare_with_list(message)).unwrap();
     }

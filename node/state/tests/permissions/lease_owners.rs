@@ -102,20 +102,20 @@ fn root_can_hand_a_lease_to_a_user() {
 
 #[test]
 fn existing_leases_are_protected_once_the_cluster_version_is_0_6() {
-    let old = after(cluster(ClusterVersion::V0_5), OWNER, GRANT);
+    let old = after(cluster(ClusterVersion::new(0, 5)), OWNER, GRANT);
     assert_eq!(uses(&old, "c", "c/k"), EVERYTHING);
-    assert_eq!(uses(&after(old, "root", Command::ClusterVersion(ClusterVersion::V0_6)), "c", "c/k"), "");
+    assert_eq!(uses(&after(old, "root", Command::ClusterVersion(ClusterVersion::new(0, 6))), "c", "c/k"), "");
 }
 
 #[test]
 fn a_session_from_before_authentication_belongs_to_its_next_user() {
-    let mut machine = cluster(ClusterVersion::V0_5);
+    let mut machine = cluster(ClusterVersion::new(0, 5));
     for command in [Command::Auth(AuthCommand::Disable), GRANT, request(1, "a/k"), Command::Auth(AuthCommand::Enable)] {
         machine = after(machine, "root", command);
     }
     // Release 0.5 records no owner here, and the state hash must match.
     machine = after(machine, OWNER, request(2, "a/k"));
-    machine = after(machine, "root", Command::ClusterVersion(ClusterVersion::V0_6));
+    machine = after(machine, "root", Command::ClusterVersion(ClusterVersion::new(0, 6)));
     assert_eq!(uses(&machine, "c", "c/k"), "attach renew revoke session");
     machine = after(machine, OWNER, request(3, "a/k"));
     assert_eq!([uses(&machine, OWNER, "a/k"), uses(&machine, "c", "c/k")], [EVERYTHING, ""]);

@@ -114,20 +114,6 @@ async fn a_user_can_neither_use_nor_list_the_leases_of_another() {
     }
 }
 
-#[tokio::test]
-async fn a_held_cluster_reports_the_calls_that_the_next_version_denies() {
-    let Secured { bed: _bed, admin, anonymous, app } = secured(1, &["--max-cluster-version=0.5"]).await;
-    let other = other_user(&admin, &anonymous).await;
-    let status = async || admin.ok("Admin/Status", json!({})).await.to_string();
-    app.ok("Lease/LeaseGrant", json!({"ID": 1, "TTL": 600})).await;
-    app.ok("Lease/LeaseKeepAlive", json!({"ID": 1})).await;
-    assert!(!status().await.contains("UpgradeWouldRefuse"));
-    other.ok("KV/Put", json!({"key": b64("other/k"), "lease": 1})).await;
-    other.ok("Lease/LeaseKeepAlive", json!({"ID": 1})).await;
-    let expected = r#"(2 so far, the last by the user \"other\")"#;
-    until("the finding", || async { status().await.contains(expected).then_some(()) }).await;
-}
-
 /// Logs in as a new user that has no keys in common with `app`.
 async fn other_user(admin: &RpcCaller, anonymous: &RpcCaller) -> RpcCaller {
     admin.add_role("other", &[("READWRITE", "other/")]).await;

@@ -7,7 +7,7 @@
 //! Only members that answer show that a cluster is below the floor. Once all have stopped, the ordinary rules start
 //! them with the image of the spec, and a leader of this release raises the cluster version.
 
-use quorate_member::sizing::ClusterVersion;
+use quorate_member::ClusterVersion;
 
 use super::records::start_stopped;
 use super::recovery::rebuild::rebuild;

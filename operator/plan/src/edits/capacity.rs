@@ -2,12 +2,11 @@
 
 use quorate_api::DataStatus;
 use quorate_member::health::NEARLY_FULL_PERCENT;
-use quorate_member::sizing::{ClusterVersion, MEMORY_BYTES_MIN};
+use quorate_member::sizing::MEMORY_BYTES_MIN;
 
 use crate::model::intent::ValidatedCluster;
 use crate::model::member::MemberRecord;
 use crate::model::member_report::{AlarmReport, number};
-use crate::parse::parse_cluster_version;
 use crate::view::ClusterView;
 
 /// The data may fill at most this part of a lowered bound, so that it can still grow during the rolling update.
@@ -43,11 +42,8 @@ impl DataBound {
 }
 
 /// Returns the bounds of the quota, the memory and the volume, as the members derive them.
-fn bounds(spec: &ValidatedCluster, volume_bytes: u64, view: &ClusterView<'_>) -> [DataBound; 3] {
-    let reported = view.observed.reports.iter().map(|report| &report.cluster_version);
-    let known = reported.chain(&spec.last_known.cluster_version).filter_map(|text| parse_cluster_version(text)).max();
-    let version = known.map_or(ClusterVersion::SUPPORTED, |(major, minor)| ClusterVersion::new(major, minor));
-    let sizing = spec.sizing(volume_bytes, version);
+fn bounds(spec: &ValidatedCluster, volume_bytes: u64) -> [DataBound; 3] {
+    let sizing = spec.sizing(volume_bytes);
     [
         (
             "spec.options.quotaBackendBytes",
@@ -66,8 +62,8 @@ fn bounds(spec: &ValidatedCluster, volume_bytes: u64, view: &ClusterView<'_>) ->
 fn lowered(before: &ValidatedCluster, spec: &ValidatedCluster, view: &ClusterView<'_>) -> Vec<DataBound> {
     // Use the real capacity, because withdrawing an expansion that has not happened shrinks nothing.
     let capacity = view.observed.volumes.iter().filter_map(|volume| volume.capacity_bytes).max().unwrap_or(u64::MAX);
-    let old = bounds(before, before.storage.size_bytes.min(capacity), view);
-    let new = bounds(spec, spec.storage.size_bytes, view);
+    let old = bounds(before, before.storage.size_bytes.min(capacity));
+    let new = bounds(spec, spec.storage.size_bytes);
     old.into_iter().zip(new).filter_map(|(old, new)| (new.bytes < old.bytes).then_some(new)).collect()
 }
 
@@ -123,7 +119,7 @@ pub(crate) fn restart_objection(
     record: &MemberRecord,
     view: &ClusterView<'_>,
 ) -> Option<String> {
-    let [quota, memory, _] = bounds(spec, spec.storage.size_bytes, view);
+    let [quota, memory, _] = bounds(spec, spec.storage.size_bytes);
     let limit = record.pod.as_ref()?.resizable.as_ref().and_then(|pod| pod.memory_limit);
     // An explicit quota does not reveal how much memory the member has.
     let may_lose_memory = spec.quota_bytes.is_none() || limit > spec.memory_limit();
@@ -139,7 +135,7 @@ pub(crate) fn memory_objection(spec: &ValidatedCluster, limit_bytes: u64, view: 
     }
     let mut limited = spec.clone();
     limited.limits.memory = Some(value);
-    let [_, memory, _] = bounds(&limited, spec.storage.size_bytes, view);
+    let [_, memory, _] = bounds(&limited, spec.storage.size_bytes);
     let data = known_data(spec.last_known.data.as_ref(), view)?;
     let bound = Some(DataBound { field, ..memory }).filter(|bound| bound.is_below(data.quota_bytes.unsigned_abs()))?;
     bound.outgrown_by(data.size_bytes.unsigned_abs())
@@ -148,14 +144,14 @@ pub(crate) fn memory_objection(spec: &ValidatedCluster, limit_bytes: u64, view: 
 /// Explains why stopped members could not hold the data that they last had, if they started with `spec`.
 pub(crate) fn start_objection(spec: &ValidatedCluster, view: &ClusterView<'_>) -> Option<String> {
     let data = spec.last_known.data.as_ref()?;
-    let ([_, memory, _], size) = (bounds(spec, spec.storage.size_bytes, view), data.size_bytes.unsigned_abs());
+    let ([_, memory, _], size) = (bounds(spec, spec.storage.size_bytes), data.size_bytes.unsigned_abs());
     (size > memory.bytes && memory.is_below(data.quota_bytes.unsigned_abs()) && view.observed.objects.enforces_limits)
         .then(|| format!("{}, and the data uses {} Mi; raise it", memory.describe(), size >> 20))
 }
 
 /// Explains why a member's data would not fit on a new volume.
 pub(crate) fn move_objection(spec: &ValidatedCluster, record: &MemberRecord, view: &ClusterView<'_>) -> Option<String> {
-    let [.., volume] = bounds(spec, spec.storage.size_bytes, view);
+    let [.., volume] = bounds(spec, spec.storage.size_bytes);
     view.volume(record).filter(|old| old.size_bytes > spec.storage.size_bytes)?;
     member_objection(&volume, record, view)
 }
@@ -167,8 +163,8 @@ fn member_objection(bound: &DataBound, record: &MemberRecord, view: &ClusterView
 }
 
 /// Explains why members could not hold the data of a backup.
-pub(crate) fn restore_objection(spec: &ValidatedCluster, data_bytes: u64, view: &ClusterView<'_>) -> Option<String> {
+pub(crate) fn restore_objection(spec: &ValidatedCluster, data_bytes: u64) -> Option<String> {
     let volume_bytes = quorate_api::units::size_bytes(&spec.storage.new_size)?;
-    let bound = bounds(spec, volume_bytes, view).into_iter().find(|bound| bound.bytes < data_bytes)?;
+    let bound = bounds(spec, volume_bytes).into_iter().find(|bound| bound.bytes < data_bytes)?;
     Some(format!("the backup has at least {} Mi of data, but the cluster's {}", data_bytes >> 20, bound.describe()))
 }

@@ -1,7 +1,6 @@
 //! The changes that proceed while the rest of an edit is held, because they add capacity or restrict access.
 
 use quorate_api::{NetworkPeer, ResourceAmounts, units};
-use quorate_member::sizing::ClusterVersion;
 
 use super::policy;
 use crate::model::intent::{HeldEdit, ListenerIntent, ValidatedCluster};
@@ -80,7 +79,7 @@ impl GroupChange<'_> {
 }
 
 fn quota(spec: &ValidatedCluster) -> u64 {
-    spec.sizing(spec.storage.size_bytes, ClusterVersion::SUPPORTED).quota_bytes
+    spec.sizing(spec.storage.size_bytes).quota_bytes
 }
 
 fn is_subset<T: PartialEq>(part: &[T], whole: &[T]) -> bool {

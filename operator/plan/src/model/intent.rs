@@ -15,7 +15,7 @@ use quorate_api::{
     PodDisruptionBudget, PodTemplate, PrivateKeyAlgorithm, ReclaimPolicy, Requests, ResourceAmounts, RestoredData,
     StoredIdentity, TlsMode, names, units,
 };
-use quorate_member::sizing::{self, ClusterVersion, MemberLimits, Sizing};
+use quorate_member::sizing::{self, MemberLimits, Sizing};
 use serde_json::Value;
 
 use super::changes::FieldChange;
@@ -287,23 +287,21 @@ pub fn worker_threads_at(cpu_limit: &str) -> Option<usize> {
 }
 
 impl ValidatedCluster {
-    /// The sizing of an empty member with a volume of `volume_bytes`, at the given cluster version. Without a memory
+    /// The sizing of an empty member with a volume of `volume_bytes`. Without a memory
     /// limit, the member depends on its node, which is assumed to have enough memory.
-    pub fn sizing(&self, volume_bytes: u64, cluster_version: ClusterVersion) -> Sizing {
+    pub fn sizing(&self, volume_bytes: u64) -> Sizing {
         let limits = MemberLimits {
             memory_bytes: self.memory_limit().unwrap_or(u64::MAX / 2),
             is_memory_dedicated: true,
             volume_bytes,
             quota_bytes: self.quota_bytes,
-            cluster_version,
         };
         Sizing::of(limits, 0)
     }
 
     /// Returns a warning if the storage quota does not fit in the memory limit or the volumes.
     pub(crate) fn quota_shortfall(&self) -> Option<(Reason, String)> {
-        let sizing =
-            Some(self.sizing(self.storage.size_bytes, ClusterVersion::SUPPORTED)).filter(Sizing::is_quota_too_large)?;
+        let sizing = Some(self.sizing(self.storage.size_bytes)).filter(Sizing::is_quota_too_large)?;
         let quota = format!("a quota of {}Mi (spec.options.quotaBackendBytes)", sizing.quota_bytes >> 20);
         Some(match self.limits.memory.as_deref().filter(|_| sizing.quota_bytes > sizing.data_by_memory) {
             Some(limit) => (

@@ -22,7 +22,7 @@ use quorate_api::{
     PodAntiAffinity, ReclaimPolicy, Requests, ResourceAmounts, Resources, SecretRef, TimingProfile, Topology, names,
     units,
 };
-use quorate_member::sizing::ClusterVersion;
+use quorate_member::ClusterVersion;
 
 use crate::model::defaults::Defaults;
 use crate::model::intent::{

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use quorate_api::{Resources, ScratchVolume, units};
-use quorate_plan::{ClusterVersion, ValidatedCluster};
+use quorate_plan::ValidatedCluster;
 
 use crate::kubernetes::render::objects::beside;
 
@@ -44,7 +44,7 @@ fn bytes(size: Option<&str>) -> Option<u64> {
 fn quota_bytes(cluster: &ValidatedCluster) -> u64 {
     // A volume can be larger than its claim.
     let volume = bytes(Some(cluster.storage.new_size.as_str())).unwrap_or(cluster.storage.size_bytes);
-    let sizing = cluster.sizing(volume, ClusterVersion::SUPPORTED);
+    let sizing = cluster.sizing(volume);
     cluster.quota_bytes.unwrap_or(sizing.data_by_memory.min(sizing.data_by_volume.max(DEFAULT_REQUEST_BYTES_MAX)))
 }
 

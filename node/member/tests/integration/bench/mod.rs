@@ -88,9 +88,13 @@ impl Bench {
     }
 
     pub fn with_config(settings: MemberSettings, config: Membership) -> Bench {
+        Bench::at_version(settings, config, ClusterVersion::FLOOR)
+    }
+
+    pub fn at_version(settings: MemberSettings, config: Membership, version: ClusterVersion) -> Bench {
         let snapshot = SnapshotMeta { config, ..SnapshotMeta::default() };
         let node = Node::restart(Settings::lan(OWN), Recovered { snapshot, ..Recovered::default() }, Time(0), 1);
-        let state = StateWriter::new(Machine::new());
+        let state = StateWriter::new(Machine::empty_at(version));
         let member = Member::new(node, state.reader(), settings);
         Bench {
             member,

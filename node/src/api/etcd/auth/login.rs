@@ -30,7 +30,6 @@ impl Call<AuthApi> {
         if !overview.catalog().auth().is_enabled() {
             return Err(status::authentication_not_enabled());
         }
-        self.options().authenticator.require_valid_flags()?;
         // Without a quorum, the token signing key cannot be published through the log, so only this member accepts the
         // token.
         let unpublished = self.options().authenticator.unpublished_key(overview.catalog().auth());
@@ -70,7 +69,6 @@ impl Call<AuthApi> {
         if !store.is_enabled() {
             return Err(status::authentication_not_enabled());
         }
-        self.options().authenticator.require_valid_flags()?;
         let hash = store.user(name.as_bytes()).map(|user| user.password.clone().ok_or(AuthError::NoPasswordUser));
         // Do not keep or log an unknown user name, because it may be a password entered in the wrong field.
         let user = if hash.is_some() { Bytes::from(name.to_owned()) } else { Bytes::new() };

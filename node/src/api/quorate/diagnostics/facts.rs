@@ -11,7 +11,7 @@ use quorate_state::{LEASES_MAX, SESSIONS_MAX};
 
 use crate::api::middleware::quarantine;
 use crate::api::quorate::admin::AdminApi;
-use crate::api::quorate::findings::{DiskFacts, LimitKind, MismatchFacts, OwnFacts, SpaceFacts, UpgradeFacts};
+use crate::api::quorate::findings::{DiskFacts, LimitKind, MismatchFacts, OwnFacts, SpaceFacts};
 use crate::api::request::Call;
 use crate::features::transactions::unix_ms;
 use crate::system::clock;
@@ -49,11 +49,6 @@ impl Call<AdminApi> {
                 is_failure_of_disk: handle.checkpoints().is_failure_of_disk.load(Ordering::Relaxed),
                 is_checkpoint_damaged: handle.shared.files.snapshots.is_damaged(),
                 oversized_quota: handle.memory().why_quota_is_too_large(),
-            },
-            upgrade: UpgradeFacts {
-                denied: handle.shared.upgrade_denials.calls().filter(|_| overview.after_upgrade().is_some()),
-                data_limit: handle.memory().data_limit_after_upgrade(),
-                now: clock::now(),
             },
             disk: self.disk_facts(&status),
             mismatches: MismatchFacts {

@@ -9,7 +9,6 @@ use quorate_proto::quorate::v1::cluster_finding::Severity::{Critical, Notice, Wa
 use quorate_units::counted_as;
 
 use super::reachability::{joining, member_down};
-use super::upgrade::UpgradeFacts;
 use super::{
     DiskFacts, LimitKind, MismatchFacts, REPLACE, SpaceFacts, certificates, finding, limits, replica, waiting,
 };
@@ -27,7 +26,6 @@ const CATCH_UP: &str = "wait until it has caught up. If this lasts, check its lo
 pub(in crate::api::quorate) struct OwnFacts {
     pub status: StatusResponse,
     pub space: SpaceFacts,
-    pub upgrade: UpgradeFacts,
     pub certificates: CertificateFacts,
     /// Each limit, with the amount in use and the maximum.
     pub limits: Vec<(LimitKind, u64, u64)>,
@@ -51,7 +49,6 @@ impl OwnFacts {
         all.extend([self.participation(), self.slowness(), self.address(), self.alarm()].into_iter().flatten());
         all.extend(self.space.findings(name).into_iter().chain(limits::nearest(name, &self.limits)));
         all.extend(certificates::findings(name, &self.certificates, self.now_ms).into_iter().chain(self.mismatches()));
-        all.extend(self.upgrade.findings(name, self.space.data_bytes));
         // A member without a leader may have an outdated state.
         if self.status.role == "Leader" {
             let replica = self

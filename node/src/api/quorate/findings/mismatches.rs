@@ -10,7 +10,8 @@ use quorate_raft::types::{MemberId, Membership};
 
 use super::{OwnFacts, SurveyFacts, finding};
 use crate::config::urls::share_an_address;
-use crate::transport::PeerSighting;
+use crate::transport::{BELOW_FLOOR_REMEDY, PeerSighting};
+use quorate_state::ClusterVersion;
 
 const JOIN: &str = "stop it, move its data directory aside, and start it with --initial-cluster-state existing";
 const PAGE: &str = "docs/operate/standalone.md#two-clusters-instead-of-one";
@@ -61,13 +62,13 @@ impl OwnFacts {
             PeerSighting::Caller { urls } => facts.other_cluster(name, urls, "which calls it"),
             PeerSighting::Callee { urls } => facts.other_cluster(name, urls, "where it expects a peer"),
             PeerSighting::Listed { urls } => facts.other_cluster(name, urls, "which its --initial-cluster lists"),
-            PeerSighting::OlderFounder { member, version } => {
-                let founder = facts.name_of(*member);
+            PeerSighting::BelowFloor { member, version } => {
+                let refused = facts.name_of(*member);
+                let floor = ClusterVersion::FLOOR;
                 let message = format!(
-                    "{founder} is refused: it supports only version {version}, and the cluster began at a later one"
+                    "{refused} is refused: it supports only cluster version {version}, and {name} needs {floor}"
                 );
-                let remedy = format!("upgrade {founder}, or raise its --max-cluster-version");
-                finding(Warning, Reason::PeerRejected, &founder, message, &remedy)
+                finding(Warning, Reason::PeerRejected, &refused, message, BELOW_FLOOR_REMEDY)
             }
         };
         facts.sightings.iter().map(describe).collect()

@@ -11,9 +11,9 @@ use quorate_raft::types::MemberId;
 use quorate_units::counted;
 
 use super::{FindingRemedy, REPLACE, SurveyFacts, disk, finding, waiting};
-use crate::features::load::OLDER_RELEASE;
 use crate::transport::{
-    CANNOT_START, DISK_HANGS, LOSES_DATA, ONE_SIDED_TLS, PEER_SILENT_MS_MAX, is_other_cluster_refusal,
+    BELOW_FLOOR, BELOW_FLOOR_REMEDY, CANNOT_START, DISK_HANGS, LOSES_DATA, ONE_SIDED_TLS, PEER_SILENT_MS_MAX,
+    is_other_cluster_refusal,
 };
 
 /// Members reconnect within this time after a restart.
@@ -85,6 +85,7 @@ impl BrokenLink<'_> {
                  serverAuth and clientAuth, and come from a CA in every member's --peer-trusted-ca-file. The members \
                  reload their files without a restart".into(),
             ),
+            Failure::Rejected if self.contact.error.contains(BELOW_FLOOR) => (Reason::PeerRejected, BELOW_FLOOR_REMEDY.into()),
             Failure::Rejected => (
                 Reason::PeerRejected,
                 "check the flags and the log of the process at that address. If the member has moved, correct its peer \
@@ -126,7 +127,7 @@ impl<'a> SurveyFacts<'a> {
             let is_later = |ms| one.failure() == Failure::None || ms + IN_FLIGHT_MS < one.for_ms;
             one.silent_ms.is_some_and(|ms| ms < recent_ms && is_later(ms))
         };
-        ["", OLDER_RELEASE].contains(&member.error.as_str()) || self.contacts_with(member).any(is_witness)
+        member.error.is_empty() || self.contacts_with(member).any(is_witness)
     }
 
     /// Returns the own findings of the running members that only other members can reach.
@@ -244,16 +245,6 @@ impl<'a> SurveyFacts<'a> {
     /// Explains a missing state for which no link is at fault.
     fn absence(self, member: &'a MemberState, has_quorum: bool) -> ClusterFinding {
         let name = &member.name;
-        if member.error == OLDER_RELEASE {
-            let remedy = "run `quoratectl status` against that member, or finish the upgrade";
-            return finding(
-                Notice,
-                Reason::MemberOlder,
-                name,
-                format!("{name} was not examined: {OLDER_RELEASE}"),
-                remedy,
-            );
-        }
         // Another member can have lost its link long before, and the asking member can have started long after.
         let failing = self.contacts_with(member).filter(|one| one.failure() != Failure::None);
         let silent_ms = self.contacts_with(member).filter_map(|one| one.silent_ms).min().unwrap_or(u64::MAX);
@@ -271,10 +262,7 @@ impl<'a> SurveyFacts<'a> {
 
     fn no_quorum(self, reported: &[ClusterFinding]) -> Option<ClusterFinding> {
         // Readiness can be a few seconds old, so it does not count if most voters are known to be down.
-        let may_serve = |member: &MemberState| member.is_ready || member.error == OLDER_RELEASE;
-        // Members before release 0.6 do not say whom they can reach.
-        let is_older = |member: &MemberState| member.time_ms == 0;
-        if self.members.iter().any(|one| may_serve(one) && (is_older(one) || self.has_running_majority())) {
+        if self.members.iter().any(|member| member.is_ready) && self.has_running_majority() {
             return None;
         }
         let message = format!(
@@ -310,7 +298,7 @@ impl<'a> SurveyFacts<'a> {
     pub(super) fn add_reachability(self, reported: &mut Vec<ClusterFinding>) {
         let (links, outage) = (self.broken_links(), self.no_quorum(reported));
         for member in self.members {
-            let (name, is_missing) = (&member.name, !["", OLDER_RELEASE].contains(&member.error.as_str()));
+            let (name, is_missing) = (&member.name, !member.error.is_empty());
             let is_refused = reported.iter().any(|found| found.member == *name && found.reason == Reason::PeerRejected);
             if is_missing || is_refused || links.iter().any(|link| link.touches(name)) {
                 let is_effect = |reason: &str| {

@@ -6,7 +6,6 @@ use quorate_proto::quorate::v1::peer_contact::Failure;
 use quorate_raft::types::{MemberId, MemberInfo};
 
 use super::*;
-use crate::features::load::OLDER_RELEASE;
 
 const NOW_MS: u64 = 1_000_000_000_000;
 const LONG_MS: u64 = 3_600_000;
@@ -71,8 +70,6 @@ fn each_fault_of_a_member_has_its_finding() {
     check("Critical ReplicationUnsatisfied", |own| own.status.replication = Some(Replication::default()));
     check("", |own| own.status.replication = Some(Replication { policy: "MAJORITY".into(), ..Replication::default() }));
     check("Warning MemoryLow m0", |own| own.space.is_memory_low = true);
-    check("", |own| (own.upgrade.data_limit, own.space.data_bytes) = (Some(1_000), 899));
-    check("Warning UpgradeWouldRefuse m0", |own| (own.upgrade.data_limit, own.space.data_bytes) = (Some(1_000), 900));
     check("Warning MemberDown m2", silence_follower);
     check("Warning MemberBehind m2", |own| own.status.progress[0].behind_ms = Some(5_000));
     check("Notice MemberJoining m2", |own| {
@@ -291,14 +288,6 @@ fn a_new_learner_is_a_notice_for_ten_minutes() {
         cluster.config.members.insert(MemberId(2), MemberInfo::default());
         cluster.expect(&[expected; 2]);
     }
-}
-
-#[test]
-fn a_member_of_an_older_release_is_not_reported_as_down() {
-    let mut cluster = ReportedCluster::new();
-    cluster.contact(0, 2).error = OLDER_RELEASE.to_owned();
-    cluster.expect(&["Notice MemberOlder m2"]);
-    assert_eq!(verdict(&cluster.through(0)), Verdict::Healthy);
 }
 
 #[test]

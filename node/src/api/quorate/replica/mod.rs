@@ -15,14 +15,14 @@ use quorate_proto::quorate::v1::replica_server::Replica;
 use quorate_state::replica::{
     ClusterRole, FollowRequest, RejoinTicket, ReplicaCommand, ReplicaRefusal, ReplicaSourceKind,
 };
-use quorate_state::{Command, Feature, Machine, Overview, StateError, View, snapshot};
+use quorate_state::{Command, Machine, Overview, StateError, View, snapshot};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
 use crate::api::request::Call;
 use crate::api::request::details::ErrorDetails;
-use crate::api::request::status::{as_unimplemented, of_call, of_state, require};
+use crate::api::request::status::{of_call, of_state};
 use crate::features::registers::Registers;
 use crate::recovery;
 use demote::Demotion;
@@ -63,9 +63,7 @@ impl Call<ReplicaApi> {
         if self.handle().status().is_activated {
             self.admit(metadata, ForLearner::Refused)?;
         }
-        let overview = self.await_feature(Feature::Replicas).await?;
-        require(&overview, "a replica or a switchover", Feature::Replicas).map_err(as_unimplemented)?;
-        Ok(overview)
+        self.latest_overview().await
     }
 
     async fn commit_replica_command(&self, command: ReplicaCommand) -> Result<pb::ReplicaResponse, Status> {

@@ -3,17 +3,19 @@
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::replica_source::Kind;
 use quorate_proto::quorate::v1::replica_status::Role;
-use quorate_state::Feature;
+use quorate_state::ClusterVersion;
 use quorate_state::replica::{ClusterRole, FollowedSource, ReplicaSourceKind, SourceIdentity};
 
 use crate::engine::handle::Handle;
 use crate::engine::journal::unix_us;
 
-/// Returns the cluster's role and replication status, or `None` if the cluster version does not support replica
-/// clusters.
+/// Returns the cluster's role and replication status, or `None` if this member has not applied enough of the log to know
+/// them.
 pub(crate) fn replica_status(handle: &Handle) -> Option<pb::ReplicaStatus> {
     let view = handle.view();
-    view.require(Feature::Replicas).ok()?;
+    if view.cluster_version() < ClusterVersion::FLOOR {
+        return None;
+    }
     let (machine, site, image) = (view.to_machine(), view.catalog().site(), view.image_source());
     let cluster_id = handle.identity().cluster_id;
     let (role, following) = match &site.role {

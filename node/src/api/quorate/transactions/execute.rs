@@ -8,7 +8,7 @@ use quorate_commit::drive::PREPARE_TIMEOUT_MS;
 use quorate_commit::{Enlisted, TransactionId, TransactionRecord};
 use quorate_proto::quorate::v1 as pb;
 use quorate_state::transaction::PARTICIPANTS_MAX;
-use quorate_state::{BeginTransaction, Feature, Overview, TransactionAnswer, TransactionCommand};
+use quorate_state::{BeginTransaction, Overview, TransactionAnswer, TransactionCommand};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -107,10 +107,6 @@ impl Call<TransactionsApi> {
         }
         if let Some(why) = why_refused(&overview) {
             return Err(details::rejected(Status::unavailable(why)));
-        }
-        if fence.is_some() && overview.require(Feature::CombinedGuarantees).is_err() {
-            let what = format!("{} on Execute", headers::FENCE);
-            return Err(status::not_all_members_can(&what, Feature::CombinedGuarantees, overview.cluster_version()));
         }
         // Merging operations for the same participant can leave too few participants for three-phase commit, so check
         // the protocol again.

@@ -35,8 +35,7 @@ pub(crate) struct TransactionsApi {
 
 impl Call<TransactionsApi> {
     async fn transact(&self, command: TransactionCommand) -> Result<TransactionAnswer, Status> {
-        // Check the cluster version first, because members of an earlier release could not decode the entry.
-        self.current_overview().await?.require(command.feature()).map_err(status::of_state)?;
+        self.current_overview().await?;
         match self.writes.propose(&self.requester, &Command::Transaction(command)).await? {
             quorate_state::Response::Transaction { answer, .. } => Ok(answer),
             _ => Err(status::mismatch()),

@@ -11,7 +11,7 @@ use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::participant_server::Participant;
 use quorate_state::replica::ReplicaRefusal;
 use quorate_state::transaction::PARTICIPANTS_MAX;
-use quorate_state::{Feature, Overview, TransactionAnswer, TransactionCommand};
+use quorate_state::{Overview, TransactionAnswer, TransactionCommand};
 use tonic::{Request, Response, Status};
 
 use super::TransactionsApi;
@@ -69,13 +69,12 @@ impl Call<TransactionsApi> {
     }
 
     /// Returns a session token. A read with this token either sees the commit, or finds the prepared transaction and
-    /// waits for it. Members of release 0.1 do not wait for prepared transactions, so the token is empty until all
-    /// members are upgraded.
+    /// waits for it.
     fn token_after_prepare(&self, own: ClusterHistory) -> String {
         let overview = self.handle().overview();
         let token =
             SessionToken { cluster_id: own.cluster, incarnation: own.incarnation, index: overview.applied_index() };
-        overview.require(Feature::CombinedGuarantees).map(|()| token.to_string()).unwrap_or_default()
+        token.to_string()
     }
 
     /// Returns the reason if this cluster refuses to take part in a new transaction.
@@ -146,7 +145,7 @@ impl Participant for Call<TransactionsApi> {
             None => {
                 self.transactions.holds.await_earlier_reads(message.id, &share).await;
                 let now_ms = unix_ms();
-                let command = if participants.is_empty() || overview.require(Feature::ParticipantLists).is_err() {
+                let command = if participants.is_empty() {
                     TransactionCommand::Prepare { message, now_ms, began_ms, waits, share, acceptors }
                 } else {
                     TransactionCommand::PrepareWithList {
@@ -199,7 +198,7 @@ impl Participant for Call<TransactionsApi> {
         let id = id(&text)?;
         if id.coordinator == self.transactions.own() {
             let step = Victim { id, why: aborts::shortened(&reason) }.abort_step();
-            self.transact(self.transactions.step(id.coordinator.incarnation, id.number, step)).await?;
+            self.transact(TransactionCommand::step(id.coordinator.incarnation, id.number, step)).await?;
         }
         Ok(Response::new(pb::GiveWayResponse {}))
     }

@@ -129,12 +129,8 @@ impl Call<TransactionsApi> {
         let CoordinatorCase { id, record, own, .. } = case;
         let (commits, steps) = case.resolve(request).map_err(|why| refused(id, &why))?;
         let steps: Vec<_> =
-            steps.into_iter().map(|step| self.transactions.step(own.incarnation, id.number, step)).collect();
+            steps.into_iter().map(|step| TransactionCommand::step(own.incarnation, id.number, step)).collect();
         let overview = self.handle().overview();
-        if let Some(feature) = steps.iter().map(TransactionCommand::feature).find(|one| overview.require(*one).is_err())
-        {
-            return Err(status::not_all_members_can("this resolution", feature, overview.cluster_version()));
-        }
         tracing::warn!(%id, commits, gone = ?request.gone, "resolving a transaction manually");
         let mut record = record.clone();
         for step in steps {

@@ -108,8 +108,7 @@ pub struct RestoreImage {
     /// The users and roles, from [`crate::auth::AuthImage::encode`]. If the image has several parts, their bytes are
     /// concatenated.
     pub auth: Vec<u8>,
-    /// The description of the backup. An uploaded part may include it only if the cluster supports
-    /// [`crate::Feature::RecordedRestores`].
+    /// The description of the backup.
     pub label: Option<SourceLabel>,
 }
 

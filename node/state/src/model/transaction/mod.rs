@@ -12,7 +12,6 @@ use quorate_commit::{
     TransactionState, Unresolvable,
 };
 
-use super::cluster_version::{ClusterVersion, Feature};
 use super::error::StateError;
 use super::guard::Fence;
 use super::history::FIRST_INCARNATION;
@@ -137,43 +136,8 @@ impl TransactionCommand {
         }
     }
 
-    /// Like [`TransactionCommand::step`], but omits the cause of an abort if members at the cluster version `version`
-    /// could not decode the cause.
-    pub fn step_for(
-        version: ClusterVersion,
-        incarnation: u64,
-        number: u64,
-        mut step: CoordinatorStep,
-    ) -> TransactionCommand {
-        if let CoordinatorStep::Abort { why } = &mut step
-            && version < Feature::AbortCauses.since()
-        {
-            why.cause = None;
-        }
-        TransactionCommand::step(incarnation, number, step)
-    }
-
     pub fn decide(message: Addressed, commits: bool) -> TransactionCommand {
         if commits { TransactionCommand::Commit(message) } else { TransactionCommand::Abort(message) }
-    }
-
-    /// The feature that every member must support before the command is proposed.
-    pub fn feature(&self) -> Feature {
-        match self {
-            TransactionCommand::Step { step: CoordinatorStep::Abort { why }, .. }
-            | TransactionCommand::StepAfterRestore { step: CoordinatorStep::Abort { why }, .. }
-                if why.cause.is_some() =>
-            {
-                Feature::AbortCauses
-            }
-            TransactionCommand::BeginFenced { .. }
-            | TransactionCommand::StepAfterRestore { .. }
-            | TransactionCommand::Step {
-                step: CoordinatorStep::Impose { .. } | CoordinatorStep::Abandon { .. }, ..
-            } => Feature::CombinedGuarantees,
-            TransactionCommand::PrepareWithList { .. } => Feature::ParticipantLists,
-            _ => Feature::Transactions,
-        }
     }
 
     /// The incarnation in which the command was proposed, or `None` if the command is valid in any incarnation.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_commit::{WriteIntent, consensus};
 
 use crate::model::auth::Caller;
+use crate::model::cluster_version::Feature;
 use crate::model::error::StateError;
 use crate::model::response::{Event, Response};
 use crate::model::transaction::{TransactionAnswer, TransactionCommand};
@@ -34,7 +35,7 @@ impl<S: Store> State<S> {
             TransactionCommand::Step { number, step } | TransactionCommand::StepAfterRestore { number, step, .. } => {
                 Ok(TransactionAnswer::Stepped(self.step(*number, step)))
             }
-            TransactionCommand::PrepareWithList { .. } if let Err(error) = self.require(command.feature()) => {
+            TransactionCommand::PrepareWithList { .. } if let Err(error) = self.require(Feature::ParticipantLists) => {
                 Err(error)
             }
             TransactionCommand::Prepare { message, now_ms, began_ms, waits, share, acceptors }

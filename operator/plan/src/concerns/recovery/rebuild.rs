@@ -276,7 +276,7 @@ impl RebuildAttempt<'_> {
                 first.location.name()
             ));
         }
-        if let Some(problem) = restore_objection(cluster, contents.data_bytes, &self.pass.view) {
+        if let Some(problem) = restore_objection(cluster, contents.data_bytes) {
             return Err(format!("{problem}. Raise it, and the recovery continues"));
         }
         Ok(choose(ranked, contents, provenance, &cluster.identity))
