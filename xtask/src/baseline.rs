@@ -1,4 +1,4 @@
-//! Builds earlier versions of Quorate from git history and caches them for compatibility tests.
+//! Builds the previous release from git history and caches it for compatibility tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,21 +17,12 @@ pub struct Baseline {
     pub version: &'static str,
 }
 
-/// The release from which the second test tier upgrades.
-pub const LATEST_RELEASE: Baseline = RELEASE_0_6;
-pub const RELEASE_0_6: Baseline = Baseline { commit: "8b9fbb0be83605024be3e9fefdb2bf029e71fd99", version: "0.6" };
-pub const RELEASE_0_5: Baseline = Baseline { commit: "f5cca2f3e5363a1e9d3621438bea5a7e356eabdd", version: "0.5" };
-pub const RELEASE_0_4: Baseline = Baseline { commit: "30add8ed08c17c25e7fc72a4b3694f890cba7a61", version: "0.4" };
-pub const RELEASE_0_3: Baseline = Baseline { commit: "e9a9ecd58d24b0e90d2006cb46ef43a835d0ed9a", version: "0.3" };
-pub const RELEASE_0_1: Baseline = Baseline { commit: "de912f3a59c99a65d9a64488c6340b290d706548", version: "0.1" };
-/// A development build from before 0.1. Its data must remain readable, but its members cannot run in the same cluster
-/// as members of a released version.
-pub const PRERELEASE: Baseline = Baseline { commit: "c8fc396dec649e1545cb5490d81d0abcae69e4a8", version: "pre-0.1" };
-pub const BASELINES: [Baseline; 6] = [PRERELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6];
+/// The only release whose programs can run beside the current ones.
+pub const LATEST_RELEASE: Baseline = Baseline { commit: "3b0667e7ac7ddd167bd763eda1fcb620978b2fc4", version: "0.7" };
 
-/// Finds a release by its version or short commit hash.
+/// Returns the previous release if `name` is its version or short commit hash.
 pub fn release_named(name: &str) -> Option<&'static Baseline> {
-    BASELINES[1..].iter().find(|release| [release.version, release.name()].contains(&name))
+    [LATEST_RELEASE.version, LATEST_RELEASE.name()].contains(&name).then_some(&LATEST_RELEASE)
 }
 
 /// Returns the path of an optimized member binary for the release that `name` identifies by version or short commit
@@ -97,10 +88,8 @@ impl Baseline {
         let target = work.join("target");
         let mut command = profile.cargo("build")?;
         command.current_dir(&work).env("CARGO_TARGET_DIR", &target).env("CARGO_BUILD_BUILD_DIR", cmd::target_dir());
-        // Since 0.4, a quick build omits the Kubernetes client, which the operator and the plugin need in these tests.
-        if fs::read_to_string(work.join("operator/Cargo.toml"))?.contains("\nkubernetes = [") {
-            command.arg("--features=quorate-kubectl/kubernetes");
-        }
+        // A quick build omits the Kubernetes client, which the operator and the plugin need in these tests.
+        command.arg("--features=quorate-kubectl/kubernetes");
         cmd::run(command.arg("--quiet").args(names.iter().flat_map(|name| ["--bin", name])))?;
         for name in names {
             let partial = bin.join(name).with_extension("partial");
@@ -142,8 +131,8 @@ mod tests {
     fn a_missing_baseline_commit_is_reported_with_a_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let into = dir.path().join("source");
-        let error = RELEASE_0_1.extract(dir.path(), &into).unwrap_err().to_string();
-        assert!(error.contains("de912f3") && error.contains("git fetch --unshallow"), "{error}");
+        let error = LATEST_RELEASE.extract(dir.path(), &into).unwrap_err().to_string();
+        assert!(error.contains(LATEST_RELEASE.name()) && error.contains("git fetch --unshallow"), "{error}");
         assert!(!into.exists());
     }
 }

@@ -43,7 +43,7 @@ Benchmarks:
   failover         The write outage when a leader is killed, moved or stopped, compared with etcd; needs root
 
 Flags that this command handles:
-  --against <RELEASE|PROGRAM>  Compare with a release (0.1, or 0.3 to 0.6) or a build of quorate-node instead of etcd
+  --against <RELEASE|PROGRAM>  Compare with the previous release (0.7) or a build of quorate-node instead of etcd
   --programs <DIR>             Use the programs in this directory instead of building them
   --release                    Build as in a release instead of incrementally. Benchmarks that update a page always do
   --sections <NAME,...>        With all: measure only these sections
@@ -161,7 +161,8 @@ fn other_member(name: &str) -> Result<PathBuf> {
     let program = baseline::optimized_member(name)?.unwrap_or_else(|| name.into());
     ensure!(
         program.is_file(),
-        "--against {name}: specify a release, such as 0.5, or the path of a quorate-node binary"
+        "--against {name}: specify the previous release, {}, or the path of a quorate-node binary",
+        baseline::LATEST_RELEASE.version
     );
     Ok(std::path::absolute(program)?)
 }

@@ -78,11 +78,8 @@ enum Command {
     Release(release::ReleaseArgs),
     /// Renders the manual as a site with search in target/site
     Site,
-    /// Regenerates the fixtures of an earlier version by building and running it
-    Fixtures {
-        /// The version, such as 0.5, or its short commit
-        release: String,
-    },
+    /// Regenerates the fixtures of the previous release by building and running it
+    Fixtures,
     /// Regenerates docs/console.png, the screenshot of the web console in the README
     Screenshot,
     /// Checks formatting and lints without building
@@ -130,7 +127,7 @@ fn main() -> anyhow::Result<()> {
         Command::Generate => chores::generate(),
         Command::Release(args) => release::release(&args),
         Command::Site => site::site(),
-        Command::Fixtures { release } => compatibility::record_fixtures(&release),
+        Command::Fixtures => compatibility::record_fixtures(),
         Command::Screenshot => console::screenshot(),
         Command::Verify => chores::verify(),
         Command::Fix => chores::fix(),

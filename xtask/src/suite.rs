@@ -6,7 +6,6 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 
-use crate::baseline::LATEST_RELEASE;
 use crate::cmd::{self, Programs};
 use crate::kind::KindSlot;
 use crate::{compatibility, kind, release, tools};
@@ -101,10 +100,10 @@ pub fn e2e(args: &E2eArgs) -> Result<()> {
         Which::Hosted => hosted_suite(&programs, args),
         Which::Clients => crate::clients::suite(&programs).and_then(|()| crate::clients::applications(&programs)),
         Which::Fixtures => compatibility::check_fixtures(&programs),
-        Which::Upgrade => compatibility::rolling_upgrade(&programs, &LATEST_RELEASE),
+        Which::Upgrade => compatibility::rolling_upgrade(&programs),
         Which::Release => {
             release::check::files(&programs)?;
-            let result = release::check::on_kind(&programs, &LATEST_RELEASE, args.all);
+            let result = release::check::on_kind(&programs, args.all);
             remove_cluster(args);
             result
         }

@@ -1,4 +1,4 @@
-//! Tests an upgrade from 0.3 or later with authentication enabled, including restores and alarms while members run
+//! Tests an upgrade with authentication enabled, including restores and alarms while members run
 //! different releases.
 //!
 //! These operations interrupt other clients, so they run on a separate cluster.
@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::cluster::MixedCluster;
 use super::rolling::{RollingArgs, audit};
-use super::{CURRENT_VERSION, contents, eventually, lease_owners, origins, users};
+use super::{CURRENT_VERSION, PREVIOUS_VERSION, contents, eventually, lease_owners, origins, users};
 use crate::members::Program;
 
 const USER: &str = "shop";
@@ -33,7 +33,7 @@ impl<'a> AuthenticatedUpgrade<'a> {
     /// Enables authentication under the previous release, and upgrades one member.
     pub async fn start(args: &'a RollingArgs, old: &'a Program, new: &'a Program) -> Result<Self> {
         let mut cluster = MixedCluster::launch(args.work.join("authenticated"), 0, &[old; 3]).await?;
-        cluster.expect_version(args.previous_version.as_str()).await?;
+        cluster.expect_version(PREVIOUS_VERSION).await?;
         let root = cluster.connect_as_root(OLD).await?;
         for name in [users::ROOT, USER] {
             users::add(&root, name, true).await?;

@@ -10,7 +10,7 @@ use super::contents::{self, restore_flag};
 use super::patterns::put;
 use super::repository::{DirectoryRepository, RunningArchiver};
 use super::rolling::RollingArgs;
-use super::{WAIT_LIMIT, eventually};
+use super::{PREVIOUS_VERSION, WAIT_LIMIT, eventually};
 use crate::chaos::judge::current_revision;
 use crate::members::Program;
 
@@ -24,15 +24,6 @@ pub async fn restore_in_place(cluster: &MixedCluster, programs: &Path) -> Result
     cluster.backup(programs, &["restore", "--overwrite", "--bump-revision=0"], &file).await.map(drop)
 }
 
-/// Checks that release 0.1 can restore the keys and leases from a backup made by a later release.
-pub async fn restore_on_0_1(args: &RollingArgs, source: &MixedCluster) -> Result<String> {
-    let file = args.work.join("backup.db");
-    source.backup(&args.programs, &["save"], &file).await?;
-    let restored = contents::after_restore(&args.previous, &file, args.work.join("restored")).await?;
-    ensure!(restored == contents::of_cluster(source).await?, "the restored keys differ");
-    Ok(format!("{} keys", restored.len()))
-}
-
 /// Backs up `source` and restores the backup into a new cluster. That cluster runs the current build, with its cluster
 /// version pinned to the previous release. Then checks that the previous release can still run that cluster.
 pub async fn restore_under_hold(args: &RollingArgs, source: &MixedCluster, held: &Program) -> Result<String> {
@@ -42,7 +33,7 @@ pub async fn restore_under_hold(args: &RollingArgs, source: &MixedCluster, held:
     let mut held = held.clone();
     held.flags.push(restore_flag(&first));
     let mut cluster = MixedCluster::launch(args.work.join("restored-held"), 4, &[&held]).await?;
-    cluster.expect_version(args.previous_version.as_str()).await?;
+    cluster.expect_version(PREVIOUS_VERSION).await?;
     cluster.backup(&args.programs, &["save"], &second).await?;
     cluster.roll(&[0], &node(&args.previous, &[])).await?;
     ensure!(contents::of_cluster(&cluster).await? == expected, "the keys differ after the rollback");

@@ -46,9 +46,6 @@ pub async fn of_cluster(cluster: &MixedCluster) -> Result<Vec<String>> {
 /// Restores a backup into a running cluster with `quorate-backup restore`, and returns the contents.
 pub async fn after_restore(programs: &Path, file: &Path, dir: PathBuf) -> Result<Vec<String>> {
     let cluster = MixedCluster::launch(dir, SCRATCH_SLOT, &[&node(programs, &[])]).await?;
-    // Release 0.1 reports ready before it has a cluster version. Wait for the cluster version by writing a setting,
-    // because the member accepts settings only once it has that version.
-    cluster.configure("synchronous", "").await?;
     cluster.backup(programs, &["restore"], file).await?;
     list_and_end(cluster).await
 }

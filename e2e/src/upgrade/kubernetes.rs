@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{CURRENT_VERSION, EarlierRelease, TOO_OLD, read};
+use super::{CURRENT_VERSION, PREVIOUS_VERSION, TOO_OLD, read};
 use crate::kubernetes::KubernetesArgs;
 use crate::kubernetes::api::KubeApi;
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, WRITER, text};
@@ -39,9 +39,6 @@ pub struct InstallArgs {
     /// Source tree of the previous release
     #[arg(long)]
     baseline_source: String,
-    /// The version of the previous release
-    #[arg(long, default_value = "0.6")]
-    previous_version: EarlierRelease,
     /// Also test a fresh chart install, a denied rollback, maxClusterVersion and an incompatible image
     #[arg(long)]
     extended: bool,
@@ -74,7 +71,7 @@ impl InstallSuite {
         report.scenario("operator_upgrade_restarts_no_member", self.upgrade_operator()).await?;
         report.scenario("helm_rollback_keeps_crds_and_fields", self.roll_back_chart()).await?;
         if self.args.extended {
-            report.scenario("members_upgrade_under_hold", self.roll(Some(self.args.previous_version.as_str()))).await?;
+            report.scenario("members_upgrade_under_hold", self.roll(Some(PREVIOUS_VERSION))).await?;
         }
         report.scenario("upgraded_members_raise_the_version", self.roll(None)).await?;
         if self.args.extended {
@@ -121,15 +118,14 @@ impl InstallSuite {
     async fn upgrade_operator(&self) -> Result<String> {
         let before = self.pods("/metadata/uid").await?;
         self.upgrade_chart().await?;
-        self.expect_version(self.args.previous_version.as_str()).await?;
+        self.expect_version(PREVIOUS_VERSION).await?;
         ensure!(self.pods("/metadata/uid").await? == before, "the new operator restarted members");
         Ok(String::new())
     }
 
     async fn roll_back_chart(&self) -> Result<String> {
-        // Set `maxClusterVersion`, which the CRD of release 0.1 lacks. Also pause the cluster, so that neither the old
-        // nor the new operator restarts the members because of that field.
-        let hold = self.args.previous_version.as_str();
+        // Pause the cluster, so that neither the old nor the new operator restarts the members because of the hold.
+        let hold = PREVIOUS_VERSION;
         self.cluster.edit(json!({"paused": true, "maxClusterVersion": hold})).await?;
         let crds = self.crds().await?;
         let check = async |timeout: &str| {
@@ -152,7 +148,7 @@ impl InstallSuite {
                 return Ok("with the mutating policy".into());
             }
             // Delete the mutating policy's binding to simulate Kubernetes before 1.36, which has only the validating
-            // policy. The chart of 0.3 recreates the binding, but only after Helm has applied the CRDs.
+            // policy. The previous chart recreates the binding, but only after Helm has applied the CRDs.
             self.kubectl(&["delete", "mutatingadmissionpolicybinding", POLICY]).await?;
         }
         let probe = ["annotate", "--dry-run=server", "crd/consistentclusters.quorate.dev", "quorate.dev/release-"];

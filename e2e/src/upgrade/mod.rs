@@ -2,6 +2,7 @@
 
 mod authenticated;
 mod backups;
+mod below_floor;
 mod cluster;
 mod contents;
 pub mod fixtures;
@@ -20,44 +21,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use clap::ValueEnum;
 use tokio::process::Command;
 
 pub const CURRENT_VERSION: &str = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
+/// The release from which a rolling upgrade is possible. Its cluster version is the floor of the current build.
+const PREVIOUS_VERSION: &str = "0.7";
 /// Part of the message that a member logs when it is too old for the cluster version.
 const TOO_OLD: &str = "has agreed on version";
 
 const WAIT_LIMIT: Duration = Duration::from_secs(90);
 const CALL_LIMIT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
-
-/// A release that the current build must be compatible with.
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum EarlierRelease {
-    #[value(name = "0.1")]
-    V0_1,
-    #[value(name = "0.3")]
-    V0_3,
-    #[value(name = "0.4")]
-    V0_4,
-    #[value(name = "0.5")]
-    V0_5,
-    #[value(name = "0.6")]
-    V0_6,
-}
-
-impl EarlierRelease {
-    /// The highest cluster version that the release supports.
-    fn as_str(self) -> &'static str {
-        match self {
-            EarlierRelease::V0_1 => "0.1",
-            EarlierRelease::V0_3 => "0.3",
-            EarlierRelease::V0_4 => "0.4",
-            EarlierRelease::V0_5 => "0.5",
-            EarlierRelease::V0_6 => "0.6",
-        }
-    }
-}
 
 async fn eventually<T>(what: &str, probe: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     crate::poll::until(what, WAIT_LIMIT, POLL, probe).await

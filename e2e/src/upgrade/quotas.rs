@@ -1,5 +1,4 @@
-//! Checks quotas across releases. They require cluster version 0.4, because a member of an earlier release would apply
-//! an over-quota write that the other members reject.
+//! Checks quotas across releases.
 
 use anyhow::{Result, ensure};
 use quorate_proto::etcdserverpb::PutRequest;
@@ -28,15 +27,14 @@ async fn set_quota(cluster: &MixedCluster, at: usize) -> Result<Result<(), Statu
     Ok(QuotasClient::new(cluster.connect(at).await?).set(SetQuotaRequest { quota }).await.map(drop))
 }
 
-/// Waits until a put that exceeds the quota fails with the reason `expected` on every member. If `expected` is `None`,
-/// waits until the put succeeds instead.
-async fn expect_large_puts(cluster: &MixedCluster, key: &str, expected: Option<&str>) -> Result<()> {
-    let (key, value) = (format!("{PREFIX}{key}").into(), vec![0; LIMIT_BYTES].into());
+/// Waits until a put that exceeds the quota fails on every member.
+async fn expect_large_puts_to_fail(cluster: &MixedCluster) -> Result<()> {
+    let (key, value) = (format!("{PREFIX}large").into(), vec![0; LIMIT_BYTES].into());
     let request = PutRequest { key, value, ..PutRequest::default() };
     for at in 0..cluster.members.list.len() {
-        eventually(&format!("a put through m{at} with the reason {expected:?}"), async || {
+        eventually(&format!("a put through m{at} to exceed the quota"), async || {
             let result = KvClient::new(cluster.connect(at).await?).put(request.clone()).await.map(drop);
-            ensure!(reason(&result) == expected, "{result:?}");
+            ensure!(reason(&result) == Some("QUOTA_EXCEEDED"), "{result:?}");
             Ok(())
         })
         .await?;
@@ -44,24 +42,10 @@ async fn expect_large_puts(cluster: &MixedCluster, key: &str, expected: Option<&
     Ok(())
 }
 
-/// Checks that setting a quota is refused while member `at` runs the current build and another member runs an earlier
-/// release.
-pub async fn expect_refused(cluster: &MixedCluster, at: usize) -> Result<String> {
-    let result = eventually("the quota to be accepted or refused", async || {
-        let result = set_quota(cluster, at).await?;
-        ensure!(matches!(reason(&result), None | Some("UNSUPPORTED")), "{result:?}");
-        Ok(result)
-    })
-    .await?;
-    ensure!(result.is_err(), "a cluster with a member of an earlier release accepted a quota");
-    expect_large_puts(cluster, "before", None).await?;
-    Ok(String::new())
-}
-
-/// Checks that every member enforces a quota. The cluster version must be 0.4 or later.
+/// Checks that every member enforces a quota.
 pub async fn expect_enforced(cluster: &MixedCluster) -> Result<String> {
     eventually("the quota to be set", async || Ok(set_quota(cluster, 0).await??)).await?;
-    expect_large_puts(cluster, "after", Some("QUOTA_EXCEEDED")).await?;
+    expect_large_puts_to_fail(cluster).await?;
     Ok(String::new())
 }
 

@@ -1,4 +1,4 @@
-//! Rolling upgrades and rollbacks between an earlier release and the current build, under load.
+//! Rolling upgrades and rollbacks between the previous release and the current build, under load.
 
 use std::path::PathBuf;
 
@@ -8,10 +8,11 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::{cluster_client::ClusterClient, kv_client::KvClient};
 
 use super::authenticated::AuthenticatedUpgrade;
+use super::below_floor::ClusterBelowFloor;
 use super::cluster::{CHECKPOINT_ENTRIES, MixedCluster, node};
 use super::repository::DirectoryRepository;
 use super::workload::UpgradeWorkload;
-use super::{CURRENT_VERSION, EarlierRelease, TOO_OLD, WAIT_LIMIT, backups, eventually, quotas};
+use super::{CURRENT_VERSION, PREVIOUS_VERSION, TOO_OLD, WAIT_LIMIT, backups, eventually, quotas};
 use crate::chaos::judge::current_revision;
 use crate::members::{ChaosMember, Program};
 use crate::scenario::ScenarioReport;
@@ -20,16 +21,13 @@ const ALL: [usize; 3] = [0, 1, 2];
 const AUDIT_INTERVAL: &str = "--audit-interval=200ms";
 /// Enables debug logging for the auditor, because only at that level does the auditor report members that it could not
 /// check.
-const LOG_LEVEL: &str = "--log-level=info,quorate_node::auditor=debug,quorate_node::features::auditor=debug,quorate_node::features::consistency_check=debug";
+const LOG_LEVEL: &str = "--log-level=info,quorate_node::features::consistency_check=debug";
 
 #[derive(Args, Debug)]
 pub struct RollingArgs {
     /// Directory with the programs of the previous release
     #[arg(long)]
     pub(super) previous: PathBuf,
-    /// The version of those programs
-    #[arg(long, default_value = "0.6")]
-    pub(super) previous_version: EarlierRelease,
     /// Directory with the current programs
     #[arg(long)]
     pub(super) programs: PathBuf,
@@ -45,7 +43,6 @@ struct RollingUpgrade {
     new: Program,
     /// The current build, with its cluster version pinned to that of the previous release.
     held: Program,
-    previous_version: &'static str,
 }
 
 pub async fn run(args: RollingArgs) -> Result<()> {
@@ -55,46 +52,37 @@ pub async fn run(args: RollingArgs) -> Result<()> {
 }
 
 async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()> {
-    let (from, previous_version) = (args.previous_version, args.previous_version.as_str());
     let old = node(&args.previous, &[AUDIT_INTERVAL, LOG_LEVEL]);
     let new = node(&args.programs, &[AUDIT_INTERVAL, LOG_LEVEL]);
-    let held = node(&args.programs, &[AUDIT_INTERVAL, LOG_LEVEL, "--max-cluster-version", previous_version]);
+    let held = node(&args.programs, &[AUDIT_INTERVAL, LOG_LEVEL, "--max-cluster-version", PREVIOUS_VERSION]);
     report.scenario("mixed_members_bootstrap_a_cluster", bootstrap(args, "mixed", [&old, &new, &new], &old)).await?;
     report.scenario("cluster_created_under_hold_rolls_back", bootstrap(args, "held", [&held; 3], &old)).await?;
-    if from >= EarlierRelease::V0_3 {
-        let test = AuthenticatedUpgrade::start(args, &old, &new).await?;
-        report.scenario("mixed_members_enforce_permissions", test.permissions()).await?;
-        report.scenario("mixed_members_restore_keys_and_users", test.restores()).await?;
-        report.scenario("mixed_members_obey_the_corruption_alarm", test.corruption_alarm()).await?;
-        if from >= EarlierRelease::V0_5 {
-            report.scenario("mixed_members_agree_on_founding_id_and_administrators", test.origins()).await?;
-        }
-        if from >= EarlierRelease::V0_6 {
-            report.scenario("mixed_members_enforce_lease_owners", test.lease_owners()).await?;
-        }
-        report.scenario("tokens_and_users_survive_rollback_and_upgrade", test.roll_back_and_upgrade()).await?;
-    }
+    let test = AuthenticatedUpgrade::start(args, &old, &new).await?;
+    report.scenario("mixed_members_enforce_permissions", test.permissions()).await?;
+    report.scenario("mixed_members_restore_keys_and_users", test.restores()).await?;
+    report.scenario("mixed_members_obey_the_corruption_alarm", test.corruption_alarm()).await?;
+    report.scenario("mixed_members_agree_on_founding_id_and_administrators", test.origins()).await?;
+    report.scenario("mixed_members_enforce_lease_owners", test.lease_owners()).await?;
+    report.scenario("tokens_and_users_survive_rollback_and_upgrade", test.roll_back_and_upgrade()).await?;
+
+    let mut test = ClusterBelowFloor::start(args, &old, &new).await?;
+    report.scenario("lone_member_refuses_peers_below_the_floor_and_rolls_back", test.upgrade_one_member()).await?;
+    report.scenario("member_waits_for_a_previous_leader_to_reach_the_floor", test.follow_a_previous_leader()).await?;
+    report.scenario("full_restart_reaches_the_floor_without_a_dead_member", test.restart_without_one()).await?;
 
     let cluster = MixedCluster::launch(args.work.join("upgraded"), 0, &[&old; 3]).await?;
     let previous = MixedCluster::launch(args.work.join("previous"), 1, &[&old]).await?;
     let current = MixedCluster::launch(args.work.join("current"), 2, &[&new]).await?;
-    let mut archive = None;
-    if from >= EarlierRelease::V0_3 {
-        cluster.expect_version(previous_version).await?;
-        backups::restore_in_place(&cluster, &args.programs).await?;
-        let repository = DirectoryRepository::open(&args.programs, args.work.join("archive"), None)?;
-        archive = Some((repository.archive(&cluster).await?, repository));
-    }
-    let workload = UpgradeWorkload::start([&cluster, &previous, &current], from).await?;
-    let mut test = RollingUpgrade { cluster, workload, old, new, held, previous_version };
-    report.scenario("previous_release_serves_every_pattern", test.serve(&[0], previous_version)).await?;
+    cluster.expect_version(PREVIOUS_VERSION).await?;
+    backups::restore_in_place(&cluster, &args.programs).await?;
+    let repository = DirectoryRepository::open(&args.programs, args.work.join("archive"), None)?;
+    let archiver = repository.archive(&cluster).await?;
+    let workload = UpgradeWorkload::start([&cluster, &previous, &current]).await?;
+    let mut test = RollingUpgrade { cluster, workload, old, new, held };
+    report.scenario("previous_release_serves_every_pattern", test.serve(&[0], PREVIOUS_VERSION)).await?;
     report.scenario("one_new_member_with_either_leader", test.upgrade(0)).await?;
     report.scenario("two_new_members_with_either_leader", test.upgrade(1)).await?;
-    if from >= EarlierRelease::V0_4 {
-        report.scenario("mixed_members_enforce_a_quota", quotas::expect_enforced(&test.cluster)).await?;
-    } else {
-        report.scenario("mixed_members_refuse_a_quota", quotas::expect_refused(&test.cluster, 0)).await?;
-    }
+    report.scenario("mixed_members_enforce_a_quota", quotas::expect_enforced(&test.cluster)).await?;
     report.scenario("snapshot_from_old_to_new", test.snapshot(2, 0, test.new.clone())).await?;
     report.scenario("snapshot_from_new_to_old", test.snapshot(0, 2, test.old.clone())).await?;
     report.scenario("learner_joins_a_leader_of_the_other_version", test.learners()).await?;
@@ -107,11 +95,6 @@ async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()
     report.scenario("quota_is_enforced_after_the_rise", quotas::expect_enforced(&test.cluster)).await?;
     report.scenario("old_member_is_refused_after_the_rise", test.refuse_old()).await?;
     report.scenario("nothing_acknowledged_is_lost", test.workload.verify([&test.cluster, &previous, &current])).await?;
-    let Some((archiver, repository)) = archive else {
-        return report
-            .scenario("previous_release_restores_a_new_backup", backups::restore_on_0_1(args, &current))
-            .await;
-    };
     report.scenario("archive_spans_the_upgrade", backups::replay_archive(&repository, archiver, &test.cluster)).await?;
     report.scenario("restore_under_hold_rolls_back", backups::restore_under_hold(args, &previous, &test.held)).await?;
     report.scenario("new_backup_needs_the_new_version", backups::refuse_new_backup(args, &current, &test.held)).await
@@ -120,7 +103,7 @@ async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()
 async fn bootstrap(args: &RollingArgs, name: &str, programs: [&Program; 3], old: &Program) -> Result<String> {
     let mut cluster = MixedCluster::launch(args.work.join(name), 0, &programs).await?;
     audit(&cluster, 1).await?;
-    cluster.expect_version(args.previous_version.as_str()).await?;
+    cluster.expect_version(PREVIOUS_VERSION).await?;
     cluster.roll(&[1], old).await?;
     audit(&cluster, 1).await?;
     cluster.members.end().await;
@@ -152,7 +135,7 @@ impl RollingUpgrade {
 
     async fn upgrade(&mut self, at: usize) -> Result<String> {
         self.cluster.roll(&[at], &self.new).await?;
-        self.serve(&[at, 2], self.previous_version).await
+        self.serve(&[at, 2], PREVIOUS_VERSION).await
     }
 
     /// Forces a snapshot transfer by keeping `follower` down until `leader` has discarded the log entries that the
@@ -172,7 +155,7 @@ impl RollingUpgrade {
         self.cluster.ready().await?;
         let chunks = self.cluster.status(follower).await?.snapshot_chunks;
         ensure!(chunks > 0, "member m{follower} caught up without the expected snapshot transfer");
-        self.serve(&[follower], self.previous_version).await?;
+        self.serve(&[follower], PREVIOUS_VERSION).await?;
         Ok(format!("{chunks} chunks"))
     }
 
@@ -204,7 +187,7 @@ impl RollingUpgrade {
 
     async fn roll_back(&mut self, members: &[usize]) -> Result<String> {
         self.cluster.roll(members, &self.old).await?;
-        self.serve(&[0], self.previous_version).await
+        self.serve(&[0], PREVIOUS_VERSION).await
     }
 
     /// Makes the previous release recover from files that the current build did not close.
@@ -214,18 +197,18 @@ impl RollingUpgrade {
             self.cluster.start(at, &self.old)?;
         }
         self.cluster.ready().await?;
-        self.serve(&[0], self.previous_version).await
+        self.serve(&[0], PREVIOUS_VERSION).await
     }
 
     async fn hold(&mut self) -> Result<String> {
         self.cluster.roll(&ALL, &self.held).await?;
-        self.serve(&[0], self.previous_version).await
+        self.serve(&[0], PREVIOUS_VERSION).await
     }
 
     async fn release(&mut self) -> Result<String> {
         self.cluster.roll(&[2], &self.held).await?;
         self.cluster.roll(&[0, 1], &self.new).await?;
-        self.serve(&[0, 2], self.previous_version).await?;
+        self.serve(&[0, 2], PREVIOUS_VERSION).await?;
         self.cluster.roll(&[2], &self.new).await?;
         self.cluster.expect_version(CURRENT_VERSION).await?;
         self.serve(&[0], CURRENT_VERSION).await

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::cluster::MixedCluster;
 use super::patterns::{PatternRound, ROUND_LIMIT, check_register, is_transient};
-use super::{CALL_LIMIT, EarlierRelease, POLL, WAIT_LIMIT, eventually};
+use super::{CALL_LIMIT, POLL, WAIT_LIMIT, eventually};
 use crate::chaos::judge::{check_acks, current_revision, same_hashes};
 use crate::chaos::load::Load;
 use crate::members::channel;
@@ -34,7 +34,7 @@ pub struct UpgradeWorkload {
 impl UpgradeWorkload {
     /// Starts the clients. The first of `clusters` is the cluster under test. Each cluster coordinates both two-phase
     /// and three-phase transactions.
-    pub async fn start(clusters: [&MixedCluster; 3], from: EarlierRelease) -> Result<UpgradeWorkload> {
+    pub async fn start(clusters: [&MixedCluster; 3]) -> Result<UpgradeWorkload> {
         let names = NAMES.map(String::from);
         let endpoints = clusters.map(|cluster| cluster.members.endpoints());
         for cluster in clusters {
@@ -45,8 +45,7 @@ impl UpgradeWorkload {
         let bank = Arc::new(Bank::new(endpoints.to_vec(), names.into(), ACCOUNTS, ClientTlsArgs::default()));
         tokio::time::timeout(WAIT_LIMIT, bank.open()).await.context("the first transaction did not commit")??;
         let pattern_keys = Arc::new(Mutex::default());
-        let client =
-            |at| PatternClient { endpoints: endpoints[0].clone(), at, from, acknowledged: pattern_keys.clone() };
+        let client = |at| PatternClient { endpoints: endpoints[0].clone(), at, acknowledged: pattern_keys.clone() };
         let patterns = WriteLoop::start((0..3).map(client), POLL, POLL);
         let keys = Load::start(endpoints[0].clone(), 1, 1);
         Ok(UpgradeWorkload { keys, transfers: bank.start(clusters.len()), bank, patterns, pattern_keys })
@@ -105,7 +104,6 @@ impl UpgradeWorkload {
 struct PatternClient {
     endpoints: Vec<String>,
     at: usize,
-    from: EarlierRelease,
     /// The keys whose writes were acknowledged, even if the rest of their round failed.
     acknowledged: Arc<Mutex<Vec<String>>>,
 }
@@ -120,7 +118,7 @@ impl WritingClient for PatternClient {
         };
         let requests = async {
             round.run(|| self.acknowledged.lock().expect("the lock is not poisoned").push(round.key.clone())).await?;
-            if self.from >= EarlierRelease::V0_3 { round.run_additions(NAMES[0]).await } else { Ok(()) }
+            round.run_additions(NAMES[0]).await
         };
         match tokio::time::timeout(ROUND_LIMIT, requests).await? {
             Err(error) if !is_transient(&error) => {

@@ -1,4 +1,4 @@
-//! Checks that programs written for the client libraries of earlier releases work with the current libraries.
+//! Checks that programs written for the client libraries of the previous release work with the current libraries.
 //!
 //! The part `client-api` checks that `apidiff` reports no incompatible change in the Go library,
 //! and that every Python name that `clients/public_api.py` lists still exists. The part
@@ -14,14 +14,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 
 use super::{ClientSuite, GO_MODULE, packaged_target_dir, source};
-use crate::baseline::{Baseline, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6};
+use crate::baseline::LATEST_RELEASE;
 use crate::cmd::{self, Programs};
 use crate::tools::{self, run::step};
 
-/// The releases that have client libraries.
-const RELEASES: [&Baseline; 4] = [&RELEASE_0_3, &RELEASE_0_4, &RELEASE_0_5, &RELEASE_0_6];
-
-/// The third-party crates that the Rust tests and examples of the releases use.
+/// The third-party crates that the Rust tests and examples of the release use.
 const RUST_TEST_DEPENDENCIES: &str = "bytes = '1'\nfutures = '0.3'\nhttp = '1'\n\
      serde = { version = '1', features = ['derive'] }\nserde_json = '1'\ntempfile = '3'\n\
      tokio = { version = '1', features = ['full'] }\n\
@@ -43,11 +40,9 @@ pub fn check_rust_and_run_tests(programs: &Programs) -> Result<()> {
 fn run(programs: &Programs, checks: &[(&str, ReleaseCheck)]) -> Result<()> {
     let suite = ClientSuite::new(programs)?;
     suite.install_wheel()?;
+    let released = LATEST_RELEASE.source()?.join("clients");
     for (name, check) in checks {
-        for release in RELEASES {
-            let released = release.source()?.join("clients");
-            step("clients", &format!("{name} of {}", release.version), || check(&suite, &released))?;
-        }
+        step("clients", &format!("{name} of {}", LATEST_RELEASE.version), || check(&suite, &released))?;
     }
     Ok(())
 }
@@ -134,10 +129,8 @@ fn rust_tests(suite: &ClientSuite, released: &Path) -> Result<()> {
          {RUST_TEST_DEPENDENCIES}",
         library.display()
     );
-    // Since 0.4, the tests read this file from the parent of their package's directory.
-    if released.join("scenarios.json").exists() {
-        fs::copy(released.join("scenarios.json"), suite.app("scenarios.json"))?;
-    }
+    // The tests read this file from the parent of their package's directory.
+    fs::copy(released.join("scenarios.json"), suite.app("scenarios.json"))?;
     let cargo = || suite.cargo_package("released", &tables);
     // The tests embed the path of their package's temporary directory, and Cargo does not rebuild them when only that
     // path changes.

@@ -10,7 +10,7 @@ use super::platform::ReleasePlatform;
 use super::{
     CHECKSUMS, CTL, INSTALL_YAML, MANUAL, PLUGIN, Packaging, ReleaseArgs, VERSION, chart_name, image, notices, programs,
 };
-use crate::baseline::{BASELINES, Baseline};
+use crate::baseline::LATEST_RELEASE;
 use crate::cmd::{self, Programs};
 use crate::compatibility::PREVIOUS_PROGRAMS;
 use crate::suite::{DRIVER_IMAGE, NAMESPACE, TEST_NAMESPACE};
@@ -65,8 +65,8 @@ pub fn cargo_install(root: &Path) -> Result<Programs> {
     Ok(programs)
 }
 
-/// Checks that the chart renders with numeric image tags. Also checks that it renders with the values of earlier chart
-/// versions, which `helm upgrade --reuse-values` would supply.
+/// Checks that the chart renders with numeric image tags. Also checks that it renders with the values of the previous
+/// release, which `helm upgrade --reuse-values` would supply.
 fn chart() -> Result<()> {
     let render = |chart: &Path| anyhow::Ok(helm("template")?.arg("quorate").arg(chart));
     let chart = cmd::root().join("charts/quorate");
@@ -87,14 +87,12 @@ fn chart() -> Result<()> {
     }
     let work = tempfile::tempdir()?;
     Run::new("cp", "copying the chart").arg("-RT").arg(&chart).arg(work.path()).run()?;
-    for baseline in BASELINES {
-        kind::copy(&baseline.source()?.join("charts/quorate/values.yaml"), &work.path().join("values.yaml"))?;
-        ensure!(
-            render(work.path())?.output()? == expected,
-            "the values.yaml of {} renders different objects than the current values.yaml; add defaults to templates/_defaults.tpl",
-            baseline.name()
-        );
-    }
+    kind::copy(&LATEST_RELEASE.source()?.join("charts/quorate/values.yaml"), &work.path().join("values.yaml"))?;
+    ensure!(
+        render(work.path())?.output()? == expected,
+        "the values.yaml of {} renders different objects than the current values.yaml; give each new value a default in the templates",
+        LATEST_RELEASE.version
+    );
     Ok(())
 }
 
@@ -128,8 +126,9 @@ fn package(programs: &Programs, dir: &Path) -> Result<()> {
 }
 
 /// Packages a release outside the checkout, and tests it on kind. The test installs the release, upgrades to it from
-/// the earlier release `from`, and rolls back.
-pub fn on_kind(programs: &Programs, from: &Baseline, all: bool) -> Result<()> {
+/// the previous release, and rolls back.
+pub fn on_kind(programs: &Programs, all: bool) -> Result<()> {
+    let from = &LATEST_RELEASE;
     let (work, host) = (tempfile::tempdir()?, ReleasePlatform::host()?);
     let dir = work.path();
     package(programs, dir)?;
@@ -155,6 +154,5 @@ pub fn on_kind(programs: &Programs, from: &Baseline, all: bool) -> Result<()> {
         .arg(format!("--release-image={REPOSITORY}:{VERSION}"))
         .arg(format!("--baseline-image={REPOSITORY}:{old_tag}"));
     command.arg("--manifest").arg(source.join("examples/orders.yaml")).arg("--baseline-source").arg(source);
-    command.args(["--previous-version", from.version]);
     cmd::run(command.args(all.then_some("--extended")))
 }

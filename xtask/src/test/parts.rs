@@ -9,7 +9,6 @@ use super::inputs::PartInputs;
 use super::prerequisites::Needs;
 use super::report::LEFT_OUT;
 use super::{cargo, passed};
-use crate::baseline::{Baseline, LATEST_RELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
 use crate::build::{BuildProfile, CargoExecutable, Programs};
 use crate::kind::KindSlot;
 use crate::release::portability;
@@ -99,7 +98,7 @@ pub static PARTS: &[TestPart] = {
         part("lives", System, Foreground, &[Build], |run| suite::explorer_suite(&run.programs()?, "lives", 6)),
         part("postgres", System, Foreground, &[Tests, Postgres], TestRun::ignored_tests),
         part("fixtures", System, Foreground, &[Build, Postgres], |run| compatibility::check_fixtures(&run.programs()?)),
-        part("upgrade", System, Foreground, &[Build, History], |run| run.upgrade(&LATEST_RELEASE)),
+        part("upgrade", System, Foreground, &[Build, History], |run| compatibility::rolling_upgrade(&run.programs()?)),
         part("clients", System, Foreground, &[Build, Servers, Utilities, Python], |run| {
             clients::suite(&run.programs()?).and(linearizability::check_model())
         }),
@@ -124,15 +123,7 @@ pub static PARTS: &[TestPart] = {
         full("client-releases", Code, &[Build, History, Servers, Utilities, Python], |run| {
             clients::released::check_rust_and_run_tests(&run.programs()?)
         }),
-        full("install", Code, INSTALL, |_| release::check::on_kind(&optimized()?, &LATEST_RELEASE, true)),
-        full("upgrade-0.5", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_5)),
-        full("install-0.5", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &RELEASE_0_5, false)),
-        full("upgrade-0.4", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_4)),
-        full("install-0.4", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &RELEASE_0_4, false)),
-        full("upgrade-0.3", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_3)),
-        full("install-0.3", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &RELEASE_0_3, false)),
-        full("upgrade-0.1", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_1)),
-        full("install-0.1", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &RELEASE_0_1, true)),
+        full("install", Code, INSTALL, |_| release::check::on_kind(&optimized()?, true)),
         full("cargo-install", Commit, &[Build, History, Go], |_| {
             let root = tempfile::tempdir()?;
             suite::local_suite(&release::check::cargo_install(root.path())?, Some(tools::etcdctl()?))
@@ -192,10 +183,6 @@ impl TestRun {
 
     fn ignored_tests(&self) -> Result<()> {
         cargo::ignored_tests(self.part, &self.programs()?, &[])
-    }
-
-    fn upgrade(&self, from: &Baseline) -> Result<()> {
-        compatibility::rolling_upgrade(&self.programs()?, from)
     }
 }
 

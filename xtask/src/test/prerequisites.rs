@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::baseline::BASELINES;
+use crate::baseline::LATEST_RELEASE;
 use crate::tools::host;
 use crate::{build, chaos, cmd, conformance, console, ecosystem, kind, release, tools};
 
@@ -95,7 +95,7 @@ impl Needs {
                 "`cc` or `make` is not in PATH: install a C compiler and make",
             ),
             Needs::History => (
-                BASELINES.iter().all(|baseline| baseline.is_in(&cmd::root())),
+                LATEST_RELEASE.is_in(&cmd::root()),
                 "the git history lacks the earlier releases: run `git fetch --unshallow`, or clone the repository",
             ),
             Needs::Root => (host::is_root(), "root is required: run `sudo -E cargo xtask test PART`"),

@@ -1,5 +1,5 @@
-//! Records and checks the list of a release's public names, such as flags, metrics and API fields. Every later build
-//! must still have all of these names.
+//! Records and checks the list of a release's public names, such as flags, metrics and API fields. The next release
+//! must still have all of these names, except those that are listed as removed.
 
 mod proto;
 mod running;
@@ -11,15 +11,18 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use super::{EarlierRelease, read};
+use super::read;
 
 type PublicNames = BTreeSet<String>;
 
 #[derive(Args, Debug)]
 pub struct PublicNamesArgs {
-    /// A file with the recorded public names of a release; repeat the flag to check several files
-    #[arg(long, required = true)]
-    list: Vec<PathBuf>,
+    /// The file with the recorded public names of the previous release
+    #[arg(long)]
+    list: PathBuf,
+    /// A file with the names of that list that were removed deliberately
+    #[arg(long, required_unless_present = "record")]
+    removed: Option<PathBuf>,
     /// Source tree of the programs
     #[arg(long)]
     source: PathBuf,
@@ -29,37 +32,41 @@ pub struct PublicNamesArgs {
     /// Empty directory for data and logs
     #[arg(long)]
     work: PathBuf,
-    /// Write the list instead of checking it; RELEASE is the release that the programs belong to
-    #[arg(long, value_name = "RELEASE")]
-    record: Option<EarlierRelease>,
+    /// Write the list instead of checking it
+    #[arg(long, conflicts_with = "removed")]
+    record: bool,
 }
 
 pub async fn run(args: PublicNamesArgs) -> Result<()> {
     let mut names = source::names(&args.source)?;
     names.extend(running::command_lines(&args.programs, &running::PROGRAMS).await?);
-    names.extend(running::audit_flags(&args.programs).await?);
+    if args.record {
+        names.extend(running::command_lines(&args.programs, &running::REMOVED_PROGRAMS).await?);
+    }
+    let audit_program = if args.record { "quorate-audit" } else { "quoratectl" };
+    names.extend(running::audit_flags(&args.programs.join(audit_program)).await?);
     names.extend(running::served(&args.programs, args.work, &source::route_candidates(&args.source)?).await?);
-    if args.record != Some(EarlierRelease::V0_1) {
-        names.extend(running::command_lines(&args.programs, &running::PROGRAMS_SINCE_0_3).await?);
+    match &args.removed {
+        Some(removed) => check(&args.list, removed, &names),
+        None => Ok(std::fs::write(&args.list, names.iter().map(|name| format!("{name}\n")).collect::<String>())?),
     }
-    for list in &args.list {
-        if args.record.is_some() {
-            std::fs::write(list, names.iter().map(|name| format!("{name}\n")).collect::<String>())?;
-        } else {
-            check(list, &names)?;
-        }
-    }
-    Ok(())
 }
 
-fn check(list: &Path, names: &PublicNames) -> Result<()> {
-    let recorded = read(list)?;
-    let missing: Vec<&str> = recorded.lines().filter(|name| !names.contains(*name)).collect();
+/// Checks that the recorded names that are missing from `names` are exactly those in the file `removed`.
+fn check(list: &Path, removed: &Path, names: &PublicNames) -> Result<()> {
+    let (recorded, listed) = (read(list)?, read(removed)?);
+    let missing: BTreeSet<&str> = recorded.lines().filter(|name| !names.contains(*name)).collect();
+    let listed: BTreeSet<&str> = listed.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    let unlisted = Vec::from_iter(missing.difference(&listed).copied());
     ensure!(
-        missing.is_empty(),
-        "public names from an earlier release are missing; restore them or add aliases:\n{}",
-        missing.join("\n")
+        unlisted.is_empty(),
+        "public names of the previous release are missing; restore them, or add them to {} and give the upgrade step \
+         in the changelog:\n{}",
+        removed.display(),
+        unlisted.join("\n")
     );
-    println!("{}: all {} names are present", list.display(), recorded.lines().count());
+    let outdated = Vec::from_iter(listed.difference(&missing).copied());
+    ensure!(outdated.is_empty(), "{} lists names that were not removed:\n{}", removed.display(), outdated.join("\n"));
+    println!("{}: {} names are present", list.display(), recorded.lines().count() - missing.len());
     Ok(())
 }

@@ -10,8 +10,10 @@ use crate::upgrade::cluster::{MixedCluster, node};
 use crate::upgrade::patterns::PatternRound;
 use crate::upgrade::{eventually, output, rolling};
 
-pub const PROGRAMS: [&str; 5] = ["quorate-node", "quorate-operator", "quorate-tx", "quorate-backup", "kubectl-quorate"];
-pub const PROGRAMS_SINCE_0_3: [&str; 2] = ["quoratectl", "quorate-postgres"];
+pub const PROGRAMS: [&str; 6] =
+    ["quorate-node", "quorate-operator", "quoratectl", "quorate-backup", "kubectl-quorate", "quorate-postgres"];
+/// The programs that only the previous release has.
+pub const REMOVED_PROGRAMS: [&str; 1] = ["quorate-tx"];
 
 /// Programs, subcommands, flags and environment variables, from `--help`.
 pub async fn command_lines(programs: &Path, commands: &[&str]) -> Result<PublicNames> {
@@ -35,9 +37,10 @@ pub async fn command_lines(programs: &Path, commands: &[&str]) -> Result<PublicN
     Ok(names)
 }
 
-/// `quorate-audit` has no `--help`. It prints its usage when it is run without arguments.
-pub async fn audit_flags(programs: &Path) -> Result<PublicNames> {
-    let usage = String::from_utf8(Command::new(programs.join("quorate-audit")).output().await?.stderr)?;
+/// `quorate-audit` has no `--help`. It prints its usage when it is run without arguments. `program` is the file
+/// that the name links to.
+pub async fn audit_flags(program: &Path) -> Result<PublicNames> {
+    let usage = String::from_utf8(Command::new(program).arg0("quorate-audit").output().await?.stderr)?;
     let flags = usage.split([' ', '[']).filter(|word| word.starts_with("--"));
     Ok(flags.map(|flag| format!("flag quorate-audit {flag}")).collect())
 }
