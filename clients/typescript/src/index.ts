@@ -1,0 +1,13 @@
+export type { Data, KeyValue } from "./bytes.js";
+export { type Client, connect } from "./client.js";
+export type { ClientOptions } from "./config.js";
+export { type AbortCause, type ErrorDetails, type Outcome, QuorateError, type Reason } from "./errors.js";
+export { withoutFence } from "./fence.js";
+export type { CallOptions, Keys, RangeResult, ReadOptions, WriteOptions } from "./keys.js";
+export type { Leadership, Lock } from "./lock.js";
+export type { CampaignOptions, LockOptions } from "./lock-queue.js";
+export * as op from "./op.js";
+export type { Committed, ExecuteOptions, ParticipantResult, Share } from "./transaction.js";
+export type { Replication, Txn, TxnResult, WriteResult } from "./txn.js";
+export type { Update, UpdateAcross } from "./update.js";
+export type { Watch, WatchEvent, WatchOptions } from "./watch.js";
