@@ -1,6 +1,7 @@
 //! Checks the Go and Python clients, and runs the example applications with all three clients installed from packages.
 
 pub mod released;
+pub mod typescript;
 
 use std::ffi::{OsStr, OsString};
 use std::fs;

@@ -38,17 +38,22 @@ fn browser() -> Result<PathBuf> {
     find_browser().context("Chromium is not in PATH: set QUORATE_BROWSER to its path")
 }
 
-/// Installs the packages of the lock file once, and returns the directory that contains `node_modules`.
+/// Installs the console's tools once, and returns the directory that contains `node_modules`.
 pub fn node_tools() -> Result<PathBuf> {
+    install_npm_packages("console", &source_dir())
+}
+
+/// Installs the packages of the lock file in `project` once, and returns the directory that contains `node_modules`.
+pub fn install_npm_packages(label: &str, project: &Path) -> Result<PathBuf> {
     ensure!(tools::found("node").and(tools::found("npm")).is_some(), NODE_MISSING);
     let _lock = tools::lock("npm")?;
-    let locked = fs::read(source_dir().join("package-lock.json"))?;
+    let locked = fs::read(project.join("package-lock.json"))?;
     let dir = cmd::cache_dir().join(format!("node-{}", tools::content_hash([&locked[..]])));
     if !dir.join("complete").exists() {
         tools::write(&dir.join("package-lock.json"), locked)?;
-        fs::copy(source_dir().join("package.json"), dir.join("package.json"))?;
+        fs::copy(project.join("package.json"), dir.join("package.json"))?;
         let install = ["ci", "--ignore-scripts", "--no-audit", "--no-fund"];
-        step("console", "npm ci", || cmd::run(Command::new("npm").args(install).current_dir(&dir)))?;
+        step(label, "npm ci", || cmd::run(Command::new("npm").args(install).current_dir(&dir)))?;
         tools::write(&dir.join("complete"), "")?;
     }
     Ok(dir)

@@ -18,6 +18,7 @@
 //!   `URL`.
 //! - `quorate-VERSION-py3-none-any.whl`, `quorate-VERSION.tar.gz`: The Python client's wheel and
 //!   source distribution.
+//! - `quorate-client-VERSION.tgz`: The TypeScript client's npm package.
 //! - `quorate-client-VERSION.crate`, `quorate-proto-VERSION.crate`, `quorate-trust-VERSION.crate`:
 //!   The Rust client.
 //! - `quorate-client-go-VERSION.tar.gz`: The Go client's module zip, in a directory that `GOPROXY`
@@ -206,6 +207,7 @@ fn package(staged: &Path, args: &ReleaseArgs, packaging: Packaging) -> Result<()
     })?;
     step("release", "client packages", || {
         packages::python(dist)?;
+        crate::clients::typescript::package(dist)?;
         packages::go(dist)?;
         packages::crates(dist)
     })?;

@@ -63,7 +63,7 @@ const fn full(name: &'static str, inputs: PartInputs, needs: &'static [Needs], r
 /// The parts that run the ignored Cargo tests whose reason names them.
 pub const RUNS_IGNORED: [&str; 7] = ["slow", "tools", "postgres", "ecosystem", "replicas", "raft-search", "mutants"];
 
-const INSTALL: &[Needs] = &[Needs::Build, Needs::Dpkg, Needs::History, Needs::Kind, Needs::Python];
+const INSTALL: &[Needs] = &[Needs::Build, Needs::Dpkg, Needs::History, Needs::Kind, Needs::Python, Needs::Node];
 const ALL_SCENARIOS: &[Needs] = &[Needs::Kind, Needs::Servers, Needs::Utilities];
 
 /// All test parts, in the order in which they start within their lanes.
@@ -102,11 +102,14 @@ pub static PARTS: &[TestPart] = {
         part("clients", System, Foreground, &[Build, Servers, Utilities, Python], |run| {
             clients::suite(&run.programs()?).and(linearizability::check_model())
         }),
+        part("typescript", System, Foreground, &[Build, Utilities, Node], |run| {
+            clients::typescript::suite(&run.programs()?)
+        }),
         part("client-api", System, Foreground, &[Build, History, Go, Utilities, Python], |run| {
             clients::released::check_go_and_python(&run.programs()?)
         }),
         part("console", System, Foreground, &[Build, Node, Browser], |run| console::suite(&run.programs()?)),
-        part("packaging", System, Foreground, &[Build, Dpkg, History, Go, Python], |run| {
+        part("packaging", System, Foreground, &[Build, Dpkg, History, Go, Python, Node], |run| {
             release::check::files(&run.programs()?).and(suite::argocd_health())
         }),
         part("tools", System, Foreground, &[Tests, Servers, Utilities], |run| {
@@ -115,7 +118,7 @@ pub static PARTS: &[TestPart] = {
         // These tests keep dozens of threads busy, which would starve Docker and the control plane.
         part("slow", System, Lane::Exclusive, &[Tests], TestRun::ignored_tests),
         full("applications", Code, &[Build, Servers, Utilities, Python], |run| clients::applications(&run.programs()?)),
-        full("ecosystem", Code, &[Tests, Postgres, Ecosystem, Node], |run| {
+        full("ecosystem", Code, &[Tests, Postgres, Ecosystem], |run| {
             let examples = crate::ecosystem::build_examples()?;
             cargo::ignored_tests(run.part, &run.programs()?, &[("QUORATE_EXAMPLES", examples.path())])
         }),
