@@ -10,14 +10,17 @@ import io.grpc.ForwardingClientCallListener.SimpleForwardingClientCallListener;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
+import java.time.Duration;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 
-/** The request headers of one attempt, and its trailers once it has ended. */
-record CallHeaders(Map<String, String> request, CompletableFuture<Metadata> trailers) {
+/** The request headers and the timeout of one attempt, and its trailers once it has ended. */
+record CallHeaders(Map<String, String> request, Duration timeout, CompletableFuture<Metadata> trailers) {
+    private static final Set<String> SERVICES = Set.of("etcdserverpb.KV", "v3lockpb.Lock", "v3electionpb.Election");
     static final Context.Key<CallHeaders> KEY = Context.key("quorate-headers");
 
     static Metadata.Key<String> name(String header) {
@@ -40,15 +43,15 @@ record CallHeaders(Map<String, String> request, CompletableFuture<Metadata> trai
     static final class Interceptor implements ClientInterceptor {
         @Override
         public <Q, R> ClientCall<Q, R> interceptCall(MethodDescriptor<Q, R> method, CallOptions options, Channel next) {
-            String service = method.getServiceName();
-            if (!"etcdserverpb.KV".equals(service) && !"v3lockpb.Lock".equals(service)) {
+            if (!SERVICES.contains(method.getServiceName())) {
                 return next.newCall(method, options);
             }
             CallHeaders headers = KEY.get();
             if (headers == null) {
                 throw Status.FAILED_PRECONDITION.withDescription("the call has lost its headers").asRuntimeException();
             }
-            return new SimpleForwardingClientCall<>(next.newCall(method, options)) {
+            CallOptions limited = options.withDeadlineAfter(headers.timeout().toMillis(), TimeUnit.MILLISECONDS);
+            return new SimpleForwardingClientCall<>(next.newCall(method, limited)) {
                 @Override
                 public void start(Listener<R> listener, Metadata metadata) {
                     headers.request().forEach((header, value) -> metadata.put(name(header), value));

@@ -11,7 +11,12 @@ public final class QuorateException extends Exception {
     public final Outcome outcome;
 
     QuorateException(String reason, Outcome outcome, Throwable cause) {
-        super(reason + " (" + outcome + "): " + cause.getMessage(), cause);
+        this(reason, outcome, String.valueOf(cause.getMessage()));
+        initCause(cause);
+    }
+
+    QuorateException(String reason, Outcome outcome, String description) {
+        super(reason + " (" + outcome + "): " + description);
         this.reason = reason;
         this.outcome = outcome;
     }
