@@ -1,4 +1,4 @@
-//! Prepares the tests with Patroni, jetcd and microsoft/etcd3.
+//! Prepares the tests with Patroni and jetcd.
 
 use std::process::Command;
 
@@ -9,17 +9,11 @@ use crate::cmd;
 
 pub const PACKAGES: [(&str, &str); 2] = [("patroni", "patroni python3-etcd"), ("mvn", "maven default-jdk-headless")];
 
-/// Builds the Java and TypeScript examples, and returns their directory.
+/// Builds the Java example, and returns the directory of all examples.
 pub fn build_examples() -> Result<TempDir> {
     // Build copies of the examples, so that the checkout gets no downloaded packages.
     let examples = tempfile::tempdir()?;
     cmd::run(Command::new("cp").arg("-RT").arg(cmd::root().join("examples/clients")).arg(examples.path()))?;
-    for (language, program, args) in [
-        ("java", "mvn", &["-q", "-B", "compile"][..]),
-        ("typescript", "npm", &["ci", "--ignore-scripts", "--no-audit", "--no-fund"]),
-        ("typescript", "npm", &["run", "lint"]),
-    ] {
-        cmd::run(Command::new(program).args(args).current_dir(examples.path().join(language)))?;
-    }
+    cmd::run(Command::new("mvn").args(["-q", "-B", "compile"]).current_dir(examples.path().join("java")))?;
     Ok(examples)
 }

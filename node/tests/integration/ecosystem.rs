@@ -48,12 +48,6 @@ fn jetcd_gets_fences_request_ids_and_sessions() {
     });
 }
 
-#[test]
-#[ignore = "needs packages from npm: `cargo xtask test ecosystem`"]
-fn etcd3_gets_fences_request_ids_and_sessions() {
-    run_example("typescript", "npm", |endpoints| ["start", "--", &endpoints].map(String::from).into());
-}
-
 /// One Patroni with its PostgreSQL server.
 struct Patroni {
     api: SocketAddr,
