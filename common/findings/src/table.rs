@@ -67,8 +67,8 @@ reasons! {
     }
     PeerRejected {
         rank: Cause(40),
-        meaning: "The process at a member's address is another member or refuses the caller, or an initial member is \
-                  too old for the cluster.",
+        meaning: "The process at a member's address is another member or refuses the caller, or a member does not \
+                  support cluster version 0.7.",
         remedy: "Check the flags and the log of that process. If the member has moved, correct its peer URL.",
         page: "operate/troubleshooting.md#members-cannot-reach-each-other",
     }

@@ -12,7 +12,7 @@ use super::{CURRENT_VERSION, PREVIOUS_VERSION, contents, eventually};
 use crate::members::Program;
 
 const OLD_VERSION: &str = "0.6";
-const REMEDY: &str = "upgrade that member, or remove its --max-cluster-version";
+const REMEDY: &str = "start the new one with its previous release again";
 
 pub struct ClusterBelowFloor<'a> {
     cluster: MixedCluster,

@@ -222,8 +222,8 @@ mod tests {
     fn a_checkpoint_is_rewritten_for_obsolete_data_but_not_for_growth() {
         let plan = |costs: CheckpointCosts| costs.plan(&volume(1 << 20, 0), &sizing(u64::MAX, 8 * GIB));
         assert_eq!(plan(costs(8192, Some(4096), 0, 4096)), Incremental);
-        assert_eq!(plan(costs(8192, Some(2048), 2048, 2048)), Incremental);
-        assert_eq!(plan(costs(8192, Some(2049), 2049, 2049)), Full);
+        assert_eq!(plan(costs(8192, Some(2048), 6144, 2048)), Incremental);
+        assert_eq!(plan(costs(8192, Some(2048), 6145, 2048)), Full);
         assert_eq!(plan(costs(8192, None, 0, 1)), Full);
     }
 

@@ -210,8 +210,8 @@ pub enum PeerMessage {
         refusal: ForwardRefusal,
     },
     Capacity(SpaceReport),
-    /// Whether the sender's disk or memory is nearly full, and whether its state has reached its quota. Only a member of
-    /// release 0.7 sends this, in place of [`PeerMessage::Capacity`], until it has applied cluster version 0.7.
+    /// Whether the sender's disk or memory is nearly full, and whether its state has reached its quota. Only release
+    /// 0.7 sends this, in place of [`PeerMessage::Capacity`], until it has applied cluster version 0.7.
     DiskSpace {
         is_low: bool,
         is_full: bool,

@@ -323,11 +323,12 @@ impl Applier {
     /// Records a new cluster version. If this program does not support that version, stops applying entries, because
     /// later entries could be misread. Returns whether applying has stopped.
     fn ends_as_too_old(&mut self, agreed: ClusterVersion, before: ClusterVersion) -> bool {
-        if agreed > before
-            && let Err(error) = versions::keep(&self.shared.files.small.cluster_version, agreed)
-        {
-            // Not fatal: the version is also in the log.
-            tracing::warn!(%error, "cannot write the cluster version file");
+        if agreed > before {
+            tracing::info!(%agreed, %before, "applying a new cluster version");
+            if let Err(error) = versions::keep(&self.shared.files.small.cluster_version, agreed) {
+                // Not fatal: the version is also in the log.
+                tracing::warn!(%error, "cannot write the cluster version file");
+            }
         }
         if let Some(why) = versions::why_too_old(agreed) {
             self.stop(why);

@@ -32,9 +32,10 @@ const UNUSED_TIMEOUT: Duration = Duration::from_mins(10);
 const ERROR_CHARS_MAX: usize = 400;
 /// Describes a peer whose release or `--max-cluster-version` is below the floor, which follows this text.
 pub(crate) const BELOW_FLOOR: &str = "does not support cluster version";
-/// What to do about such a peer.
-pub(crate) const BELOW_FLOOR_REMEDY: &str = "upgrade that member, or remove its --max-cluster-version. If the cluster itself \
-    is at an older version, first read docs/operate/upgrades.md#upgrade-from-before-07";
+/// What to do about such a peer. Restarting it could stop the majority that still serves.
+pub(crate) const BELOW_FLOOR_REMEDY: &str = "stop no other member. If the old members still serve, start the new one with its \
+    previous release again. Otherwise upgrade the old one, or remove its --max-cluster-version. See \
+    docs/operate/upgrades.md#upgrade-from-before-07";
 /// Describes a pair of members of which only one uses TLS.
 pub(crate) const ONE_SIDED_TLS: &str = "only one of the two members uses TLS for its peers";
 

@@ -471,6 +471,11 @@ mod tests {
             let (seen, count) = (seen.clone(), count.clone());
             tokio::spawn(async move {
                 let Ok(Frame::Hello(hello)) = read_frame(&mut stream).await else { return };
+                if matches!(hello.purpose, ConnectionPurpose::Control | ConnectionPurpose::Bulk) {
+                    dial::write_frame(&mut stream, &Frame::Link(LinkMessage::Received { bytes: 0 }))
+                        .await
+                        .expect("the caller waits");
+                }
                 dial::write_frame(&mut stream, &Frame::Welcome { refusal: None })
                     .await
                     .expect("the caller waits for the welcome frame");

@@ -56,8 +56,8 @@
 //!
 //! # Versions of the program
 //!
-//! The result of an entry depends on the cluster version at which it is applied, so that an old log replays to the state
-//! that it first produced; see [`ClusterVersion`].
+//! The result of an entry depends on the cluster version at which it is applied, so that an old log replays to the
+//! state that it first produced; see [`ClusterVersion`].
 //!
 //! # Leases
 //!

@@ -182,8 +182,8 @@ async fn clients_continue_or_get_a_specific_error_at_each_step_of_a_switchover()
     assert_eq!(new.put("key", "3").await.unwrap(), before + 2);
 }
 
-/// Neither etcd nor the archive of a cluster at version 0.4 has a founding ID, so the replica has none after it has copied such a
-/// source.
+/// Neither etcd nor the archive of a cluster at version 0.4 has a founding ID, so the replica has none after it has
+/// copied such a source.
 #[tokio::test]
 async fn a_token_from_before_the_copy_is_reported_as_lost_if_the_source_has_no_founding_id() {
     let mut source = Machine::empty_at(ClusterVersion::new(0, 4));

@@ -31,7 +31,7 @@ pub(crate) struct PageFamily {
 }
 
 impl Page {
-    /// Adds a gauge without labels under each of `names`. The names after the first are etcd's names for the same value.
+    /// Adds a gauge without labels under each of `names`. The names after the first are those of etcd.
     pub(crate) fn gauge(&mut self, names: &[&str], help: &str, value: impl SampleValue) {
         names.iter().for_each(|name| self.gauges(name, help).add(&[], value));
     }

@@ -190,8 +190,8 @@ fn flag_errors_name_the_invalid_flag_and_value_and_give_a_remedy() {
     };
     for (words, parts) in [
         (&["--client-cert-auth=yes"][..], &["--client-cert-auth", "\"yes\"", "true"][..]),
-        (&["--bcrypt-cost=3"], &["--bcrypt-cost", "\"3\"", "4 to 31"]),
-        (&["--auth-token=oauth"], &["--auth-token", "\"oauth\"", "simple"]),
+        (&["--bcrypt-cost=3"], &["--bcrypt-cost", "'3'", "4 to 31"]),
+        (&["--auth-token=oauth"], &["--auth-token", "'oauth'", "simple"]),
         (&["--log-level=inf"], &["--log-level", "\"inf\"", "warn"]),
         (&["--wal-dir=/fast"], &["--wal-dir=/fast is refused", "--data-dir"]),
         (&["--audit-log-level=reads"], &["--audit-log-level", "reads", "writes"]),

@@ -44,8 +44,8 @@ pub(super) fn cluster_version(text: &str) -> Result<ClusterVersion, String> {
     let (floor, newest) = (ClusterVersion::FLOOR, ClusterVersion::SUPPORTED);
     match version {
         Some(version) if version < floor => Err(format!(
-            "this release needs cluster version {floor} or later: use {floor}, or remove the limit. If the cluster is \
-             still at {version}, first follow docs/operate/upgrades.md#upgrade-from-before-07"
+            "this release needs cluster version {floor} or later. If the cluster is still at {version}, start this member \
+             with its previous release again, and follow docs/operate/upgrades.md#upgrade-from-before-07. Otherwise use {floor}"
         )),
         Some(version) if version <= newest => Ok(version),
         _ => Err(format!("use a cluster version from {floor} to {newest}")),

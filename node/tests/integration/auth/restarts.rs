@@ -104,29 +104,19 @@ async fn administrative_calls_that_wait_for_a_leader_need_root() {
     assert_eq!(errors, [ANONYMOUS; 6]);
 }
 
-#[tokio::test]
-async fn invalid_auth_flags_that_release_0_1_ignored_are_fatal_only_if_the_auth_store_is_in_use() {
+#[test]
+fn a_member_with_invalid_auth_flags_does_not_start_or_create_its_directory() {
     for (flag, cause) in [
         ("--auth-token=jwt,sign-method=ES512,priv-key=missing.pem", "ES512"),
         ("--auth-token=jwt,sign-method=RS256,priv-key=missing.pem", "priv-key=missing.pem"),
-        ("--bcrypt-cost=99", "--bcrypt-cost \"99\": use a number from 4 to 31"),
+        ("--bcrypt-cost=99", "use a number from 4 to 31"),
     ] {
-        let mut bed = Testbed::start(1, &[flag]);
-        let member = &mut bed.members[0];
-        let anonymous = RpcCaller::to(&member.client_url);
-        anonymous.ok("KV/Put", key("app/k")).await;
-        let refused = anonymous.error("Auth/UserAdd", json!({"name": "root", "password": PASSWORD})).await;
-        assert!(refused.starts_with("FailedPrecondition") && refused.contains(cause), "{refused}");
-
-        member.kill();
-        member.flags.retain(|given| given != flag);
-        member.start();
-        member.wait_ready();
-        connect(&member.admin_url).await.ok("Auth/RoleAdd", json!({"name": "app"})).await;
-        member.kill();
+        let bed = Testbed::configure(1, "http", &[flag]);
+        let member = &bed.members[0];
         let mut start = std::process::Command::new(&member.program);
-        let output = start.arg("--data-dir").arg(&member.data_dir).args(&member.flags).arg(flag).output().unwrap();
+        let output = start.arg("--data-dir").arg(&member.data_dir).args(&member.flags).output().unwrap();
         let log = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && log.contains(cause), "{log}");
+        assert!(!member.data_dir.join("log").exists());
     }
 }

@@ -9,8 +9,8 @@ use quorate_state::replica::{ClusterRole, FollowedSource, ReplicaSourceKind, Sou
 use crate::engine::handle::Handle;
 use crate::engine::journal::unix_us;
 
-/// Returns the cluster's role and replication status, or `None` if this member has not applied enough of the log to know
-/// them.
+/// Returns the cluster's role and replication status, or `None` if this member has not applied enough of the log to
+/// know them.
 pub(crate) fn replica_status(handle: &Handle) -> Option<pb::ReplicaStatus> {
     let view = handle.view();
     if view.cluster_version() < ClusterVersion::FLOOR {
