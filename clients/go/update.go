@@ -25,7 +25,7 @@ type Tx struct{ workspace *workspace }
 // Get returns the value of a key, including the attempt's own writes. After an error, the attempt does not commit.
 func (tx *Tx) Get(key string) (value string, found bool, err error) { return tx.workspace.get("", key) }
 
-// Put sets a key when the attempt commits.
+// Put sets a key when the attempt commits. The key keeps its lease.
 func (tx *Tx) Put(key, value string) { tx.workspace.write("", clientv3.OpPut(key, value)) }
 
 // Delete removes a key when the attempt commits.
@@ -56,7 +56,11 @@ func (s scoped) Update(ctx context.Context, change func(*Tx) error) error {
 		case w.failure != nil:
 			return nil, cmp.Or(err, error(w.failure))
 		case err == nil && len(w.writes) > 0:
-			return conflictOf(newKV(c).Txn(ctx).If(w.compares("")...).Then(w.operations("")...).Commit())
+			sameLeases, failure := c.keepLeases(ctx, w)
+			if failure != nil {
+				return nil, failure
+			}
+			return conflictOf(newKV(c).Txn(ctx).If(append(w.compares(""), sameLeases...)...).Then(w.operations("")...).Commit())
 		case w.readCount() < 2:
 			return nil, err
 		}
@@ -64,6 +68,62 @@ func (s scoped) Update(ctx context.Context, change func(*Tx) error) error {
 		conflict, failure := conflictOf(newKV(c.unscoped()).Txn(linearizable(ctx)).If(w.compares("")...).Commit())
 		return conflict, cmp.Or(err, failure)
 	})
+}
+
+// keepLeases changes the puts of an attempt so that their keys keep their leases. For the keys that the attempt did not
+// read, it returns compares of only the lease, so that a new value is not a conflict.
+func (c channel) keepLeases(ctx context.Context, w *workspace) (compares []clientv3.Cmp, err *Error) {
+	var unread []string
+	leases := map[string]int64{}
+	for key, op := range w.writes[""] {
+		if kv, wasRead := w.reads[""][key]; op.IsPut() && wasRead {
+			leases[key] = kv.GetLease()
+		} else if op.IsPut() {
+			unread = append(unread, key)
+		}
+	}
+	if err := c.readLeases(ctx, unread, leases); err != nil {
+		return nil, err
+	}
+	for key, lease := range leases {
+		if _, wasRead := w.reads[""][key]; !wasRead {
+			compares = append(compares, clientv3.Compare(clientv3.LeaseValue(key), "=", lease))
+		}
+		if lease != 0 {
+			w.writes[""][key] = clientv3.OpPut(key, string(w.writes[""][key].ValueBytes()), clientv3.WithIgnoreLease())
+		}
+	}
+	return compares, nil
+}
+
+// readLeases stores the lease of each key in leases, or 0 if it has none. It omits the keys that the user may not read.
+func (c channel) readLeases(ctx context.Context, keys []string, leases map[string]int64) *Error {
+	if len(keys) == 0 {
+		return nil
+	}
+	var gets []clientv3.Op
+	for _, key := range keys {
+		gets = append(gets, clientv3.OpGet(key))
+	}
+	response, err := newKV(c.unscoped()).Txn(linearizable(ctx)).Then(gets...).Commit()
+	switch {
+	case err == nil:
+		for i, key := range keys {
+			leases[key] = 0
+			for _, kv := range response.Responses[i].GetResponseRange().Kvs {
+				leases[key] = kv.Lease
+			}
+		}
+	case !classify(err).Is(ErrPermissionDenied):
+		return classify(err)
+	case len(keys) > 1:
+		for _, key := range keys {
+			if err := c.readLeases(ctx, []string{key}, leases); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // snapshotReader returns a function whose first read fixes the revision of its later reads.

@@ -11,7 +11,7 @@ from . import op
 from ._encoding import Data, to_bytes
 from ._errors import AbortKind, AppliedError, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
 from ._idempotency import Marker
-from ._proto.kv_pb2 import RangeRequest, TxnRequest
+from ._proto.kv_pb2 import Compare, RangeRequest, TxnRequest
 from ._proto.mvcc_pb2 import KeyValue
 from ._proto.transactions_pb2 import ExecuteRequest
 from ._results import Replication
@@ -120,7 +120,7 @@ class Update(Attempt):
         return await self._get(("", to_bytes(key)))
 
     def put(self, key: Data, value: Data) -> None:
-        """Write a key when the update commits. This detaches the key from any lease."""
+        """Write a key when the update commits. The key keeps its lease."""
         self._set(("", to_bytes(key)), to_bytes(value, "value"))
 
     def delete(self, key: Data) -> None:
@@ -142,6 +142,7 @@ class Update(Attempt):
 
     async def _commit(self) -> None:
         request = TxnRequest(compare=self._compares(""), success=self._operations(""))
+        await self._keep_leases(request)
         try:
             if self._marker:
                 result = await self._marker.txn(self._store, request, self._replication, self._deadline())
@@ -153,6 +154,32 @@ class Update(Attempt):
         else:
             if not result.succeeded:
                 raise _stale_reads()
+
+    async def _keep_leases(self, request: TxnRequest) -> None:
+        """Change the puts of a commit so that their keys keep their leases."""
+        puts = [one.request_put for one in request.success if one.HasField("request_put")]
+        leases = {key: kv.lease if kv else 0 for (_, key), kv in self._reads.items()}
+        unread = await self._read_leases([put.key for put in puts if put.key not in leases])
+        # Compare only the lease of a key that the function did not read, so that a new value is not a conflict.
+        for key, lease in unread.items():
+            request.compare.add(key=key, target=Compare.LEASE, result=Compare.EQUAL, lease=lease)
+        leases |= unread
+        for put in puts:
+            put.ignore_lease = bool(leases.get(put.key))
+
+    async def _read_leases(self, keys: list[bytes]) -> dict[bytes, int]:
+        """Return the lease of each key, or 0 if it has none. Omit the keys that the user may not read."""
+        if not keys:
+            return {}
+        try:
+            found = await self._store.unfenced().txn(TxnRequest(success=map(op.get, keys)), None, self._deadline())
+        except QuorateError as error:
+            if error.reason is not Reason.PERMISSION_DENIED:
+                raise
+            if len(keys) == 1:
+                return {}
+            return {key: lease for one in keys for key, lease in (await self._read_leases([one])).items()}
+        return dict.fromkeys(keys, 0) | {kv.key: kv.lease for kv in found.kvs}
 
     async def _validate(self) -> None:
         if not await self._store.unfenced().txn(TxnRequest(compare=self._compares("")), None, self._deadline()):
