@@ -19,6 +19,9 @@ import (
 // requireLeader makes a partitioned member fail a call at once.
 var requireLeader = []string{"hasleader", "true"}
 
+// guaranteeHeaders are ignored by etcd, which would apply the write without their guarantee.
+var guaranteeHeaders = []string{"quorate-fence", "quorate-ack", "quorate-ack-timeout", "quorate-on-timeout"}
+
 // channel carries the calls of etcd's client. It adds Quorate's headers, and retries where that is safe.
 type channel struct {
 	*Client
@@ -44,7 +47,9 @@ type call struct {
 
 func (c *Client) send(ctx context.Context, s safety, rpc *call, headers ...string) *Error {
 	headers = slices.Concat(rpc.headers, headers)
+	needsQuorate := false
 	for i := 0; i < len(headers); i += 2 {
+		needsQuorate = needsQuorate || slices.Contains(guaranteeHeaders, headers[i])
 		if strings.ContainsFunc(headers[i+1], func(r rune) bool { return r < ' ' || r > '~' }) {
 			return notApplied(ErrInvalidArgument, "%s is %q: use printable ASCII characters", headers[i], headers[i+1])
 		}
@@ -56,11 +61,17 @@ func (c *Client) send(ctx context.Context, s safety, rpc *call, headers ...strin
 	options := append(slices.Clip(rpc.options), grpc.Trailer(&rpc.trailer))
 	err := c.conn.retry(ctx, rpc.method, s, func(r route) error {
 		rpc.trailer = nil
+		if needsQuorate {
+			if err := r.requireQuorate(ctx); err != nil {
+				return err
+			}
+		}
 		ctx := r.context(ctx, headers...)
 		if rpc.attemptHeaders != nil {
 			ctx = metadata.AppendToOutgoingContext(ctx, rpc.attemptHeaders()...)
 		}
 		err := r.Invoke(ctx, rpc.method, rpc.request, rpc.reply, options...)
+		r.noteServer(rpc.trailer)
 		// gRPC gives a request that it cannot encode the same code as a reset stream.
 		if request, ok := rpc.request.(proto.Message); ok && status.Code(err) == codes.Internal {
 			if _, err := proto.Marshal(request); err != nil {
@@ -73,6 +84,32 @@ func (c *Client) send(ctx context.Context, s safety, rpc *call, headers ...strin
 		c.seen.update(func(seen tokens) tokens { return seen.record(first(rpc.trailer, "quorate-session"), included) })
 	}
 	return err
+}
+
+// noteServer records whether the trailer of a response shows that the server is Quorate.
+func (l *link) noteServer(trailer metadata.MD) {
+	if first(trailer, "quorate-session") != "" {
+		l.isQuorate.Store(true)
+	}
+}
+
+// requireQuorate fails unless the server is Quorate.
+func (r route) requireQuorate(ctx context.Context) *Error {
+	if r.isQuorate.Load() {
+		return nil
+	}
+	// This call needs no permission and changes nothing. Quorate adds a session token to the response.
+	var trailer metadata.MD
+	ctx = r.context(metadata.NewOutgoingContext(ctx, nil))
+	_, err := pb.NewLeaseClient(r.link).LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{}, r.activity.begin(), grpc.Trailer(&trailer))
+	if err != nil {
+		return classify(withTrailer(err, trailer)).withOutcome(NotApplied)
+	}
+	if r.noteServer(trailer); !r.isQuorate.Load() {
+		return notApplied(ErrUnsupported, "%s is not a Quorate member, and would ignore the fence or replication policy: "+
+			"list only Quorate members in Endpoints", r.address)
+	}
+	return nil
 }
 
 func (c *Client) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -113,6 +150,9 @@ func (c channel) dispatch(ctx context.Context, rpc *call) *Error {
 			return c.send(ctx, repeatable, rpc)
 		}
 	case *quoratepb.WriteRegisterRequest:
+		if replication, _ := ctx.Value(replicationKey{}).(Replication); replication != (Replication{}) {
+			return notApplied(ErrInvalidArgument, "a register cannot apply a replication policy: use a context without WithReplication")
+		}
 		// A register cannot check a fence, so members reject the write.
 		rpc.headers = c.fenceHeaders()
 	case *pb.LeaseGrantRequest:

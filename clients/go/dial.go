@@ -35,6 +35,8 @@ type link struct {
 	address  string
 	opened   time.Time
 	activity activity
+	// isQuorate is set once a response has had a session token, which etcd does not send.
+	isQuorate atomic.Bool
 }
 
 // linkCheck is a further test of a member that has responded. It may be nil.

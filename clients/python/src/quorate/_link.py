@@ -11,7 +11,8 @@ from google.protobuf.wrappers_pb2 import BoolValue
 
 from ._classify import classify
 from ._config import Settings
-from ._errors import NEEDS_ANOTHER_MEMBER, NotAppliedError, QuorateError, Reason, RpcFailure
+from ._errors import NEEDS_ANOTHER_MEMBER, NotAppliedError, Outcome, QuorateError, Reason, RpcFailure, with_outcome
+from ._proto.lease_pb2 import LeaseTimeToLiveRequest
 from ._runtime import Headers, Job, RawStream, Reply, Runtime
 from ._trust import usable_roots
 
@@ -69,6 +70,7 @@ class Link:
         self.address, self._is_secure = settings.endpoints[index]
         self._open_calls: set[object] = set()
         self._has_given_up = False
+        self._is_quorate = False
         # A shared pool would give the next link the same frozen socket.
         options: list[tuple[str, Any]] = [
             ("grpc.use_local_subchannel_pool", 1),
@@ -96,7 +98,9 @@ class Link:
     async def call(self, method: str, request: Message, headers: Headers, timeout: float | None) -> Reply:
         self._open_calls.add(marker := object())
         try:
-            return await self._channel.call(method, request, headers, timeout)
+            reply = await self._channel.call(method, request, headers, timeout)
+            self._is_quorate |= "quorate-session" in reply.trailers
+            return reply
         except RpcFailure as failure:
             self._has_given_up |= failure.code is grpc.StatusCode.DEADLINE_EXCEEDED
             raise
@@ -105,6 +109,19 @@ class Link:
             raise
         finally:
             self._open_calls.discard(marker)
+
+    async def require_quorate(self, headers: Headers, timeout: float | None) -> None:
+        """Raise an error unless the server is Quorate."""
+        if self._is_quorate:
+            return
+        try:
+            # This call needs no permission and changes nothing. Quorate adds a session token to the response.
+            await self.call("/etcdserverpb.Lease/LeaseTimeToLive", LeaseTimeToLiveRequest(), headers, timeout)
+        except RpcFailure as failure:
+            raise with_outcome(classify(failure), Outcome.NOT_APPLIED) from None
+        if not self._is_quorate:
+            problem = f"{self.address} is not a Quorate member, and would ignore the fence or replication policy"
+            raise NotAppliedError(Reason.UNSUPPORTED, f"{problem}: list only Quorate members in endpoints")
 
     def stream(self, method: str, request: Message, headers: Headers, *, duplex: bool) -> Stream:
         """Send the first request. The caller must cancel the stream, even after it has failed."""

@@ -23,6 +23,8 @@ MAX_LOGINS = 2
 DEADLINE_TOLERANCE = 0.005
 # Makes a partitioned member fail a call at once.
 REQUIRE_LEADER = ("hasleader", "true")
+# etcd ignores these headers, and would apply the write without their guarantee.
+_GUARANTEE_HEADERS = {"quorate-fence", "quorate-ack", "quorate-ack-timeout", "quorate-on-timeout"}
 # These results are stored under the request ID, so no other attempt can have a different result.
 _STORED = {Reason.LOCK_LOST, Reason.LEASE_NOT_FOUND, Reason.RESPONSE_LOST}
 
@@ -118,6 +120,8 @@ async def send(connection: Connection, safety: Safety, call: Call, stop: Signal 
             raise ValueError(f"{name} is {value!r}: use printable ASCII characters")
 
     async def attempt(route: Route) -> Reply:
+        if any(name in _GUARANTEE_HEADERS for name, _ in call.headers):
+            await route.link.require_quorate(route.login.headers, call.deadline.timeout)
         headers = [*route.login.headers, *call.headers, *call.attempt_headers()]
         return await route.link.call(call.method, call.request, headers, call.deadline.timeout)
 
