@@ -11,6 +11,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
 
 	"quorate.dev/client/quoratepb"
 )
@@ -106,6 +107,9 @@ func TestUpdate(t *testing.T) {
 
 	t.Run("does not run again after an unknown outcome", func(t *testing.T) {
 		failing := intercepted(t, m.url, pb.KV_Txn_FullMethodName, func(ctx context.Context, send func(context.Context) error) error {
+			if headers, _ := metadata.FromOutgoingContext(ctx); first(headers, "quorate-request-id") == "" {
+				return send(ctx) // This Txn only reads the key's lease.
+			}
 			return errors.Join(send(ctx), io.ErrUnexpectedEOF)
 		})
 		fails(t, failing.Update(ctx, func(tx *Tx) error {
@@ -183,4 +187,27 @@ func TestAbortCauseHasEveryField(t *testing.T) {
 		"[cause:STATEMENT_FAILED key:charge#0 participant:billing retryable:false sqlstate:23505 statement:charge transaction:7]")
 	_, isAbort := AbortCauseOf(errClosed())
 	equal(t, isAbort, false)
+}
+
+func TestUpdateKeepsLeases(t *testing.T) {
+	t.Parallel()
+	ctx, client := t.Context(), connect(t, startMember(t).url)
+	lease := must(client.Grant(ctx, 600)).ID
+	must(client.Put(ctx, "read", "", clientv3.WithLease(lease)))
+	must(client.Put(ctx, "unread", "", clientv3.WithLease(lease)))
+	runs := 0
+	check(client.Update(ctx, func(tx *Tx) error {
+		runs++
+		_, _, err := tx.Get("read")
+		for _, key := range []string{"read", "unread", "permanent", "new"} {
+			tx.Put(key, "1")
+		}
+		must(client.Put(ctx, "permanent", "a new value of an unread key is not a conflict"))
+		return err
+	}))
+	equal(t, runs, 1)
+	for key, want := range map[string]clientv3.LeaseID{"read": lease, "unread": lease, "permanent": 0, "new": 0} {
+		equal(t, string(stored(t, client, key).Value), "1")
+		equal(t, stored(t, client, key).Lease, int64(want))
+	}
 }
