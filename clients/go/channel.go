@@ -25,10 +25,10 @@ var guaranteeHeaders = []string{"quorate-fence", "quorate-ack", "quorate-ack-tim
 // channel carries the calls of etcd's client. It adds Quorate's headers, and retries where that is safe.
 type channel struct {
 	*Client
-	fence   string     // Fences the writes, unless it is empty.
-	lease   *keptLease // The lease of the fence's lock, if this client holds the lock.
-	marker  *marker    // The caller's idempotency key, if any.
-	invalid *Error     // Fails every write, because the scope was given an invalid fence or key.
+	fences       fences  // The view's own fences.
+	ignoresScope bool    // Whether writes omit the fences of the caller's scope.
+	marker       *marker // The caller's idempotency key, if any.
+	invalid      *Error  // Fails every write, because the scope was given an invalid fence or key.
 }
 
 // call is one unary RPC.
@@ -126,8 +126,8 @@ func (c channel) Invoke(ctx context.Context, method string, request, reply any, 
 	if err == nil {
 		return nil
 	}
-	if c.lease != nil && (err.Is(ErrLockLost) || err.Is(ErrRestored)) {
-		c.lose(c.lease, err)
+	if err.Is(ErrRestored) {
+		c.fences.reportIfRejected(ctx, err)
 	}
 	return err
 }
@@ -137,24 +137,26 @@ func (c channel) dispatch(ctx context.Context, rpc *call) *Error {
 	case *pb.RangeRequest:
 		return c.read(ctx, rpc, request.Serializable)
 	case *pb.TxnRequest:
-		if c.fence == "" && c.invalid == nil && !anyOp(request, isWrite) {
+		if len(c.fences) == 0 && c.invalid == nil && !anyOp(request, isWrite) {
 			return c.read(ctx, rpc, anyOp(request, isSerializable))
 		}
 		return c.write(ctx, rpc)
 	case *pb.PutRequest, *pb.DeleteRangeRequest:
 		return c.write(ctx, rpc)
 	case *quoratepb.ExecuteRequest:
-		// Members reject a replication policy here, which is better than ignoring it.
-		rpc.headers = c.writeHeaders(ctx)
+		all := c.fencesFor(ctx, executeWrites(request))
 		if request.ClientId != "" {
-			return c.send(ctx, repeatable, rpc)
+			return c.executeFenced(ctx, repeatable, rpc, all)
 		}
+		return c.executeFenced(ctx, unrepeatable, rpc, all)
 	case *quoratepb.WriteRegisterRequest:
 		if replication, _ := ctx.Value(replicationKey{}).(Replication); replication != (Replication{}) {
 			return notApplied(ErrInvalidArgument, "a register cannot apply a replication policy: use a context without WithReplication")
 		}
-		// A register cannot check a fence, so members reject the write.
-		rpc.headers = c.fenceHeaders()
+		if all := c.fencesFor(ctx, true); len(all) > 0 {
+			return notApplied(ErrInvalidArgument, "the lock %s cannot fence a register: write a key instead, or "+
+				"pass the context quorate.WithoutFence(ctx) to a client without $QUORATE_FENCE", all.lockNames())
+		}
 	case *pb.LeaseGrantRequest:
 		if request.ID == 0 { // A retry is safe, because an extra lease has no keys and expires.
 			return c.send(ctx, repeatable, rpc, requireLeader...)
@@ -215,19 +217,12 @@ func (c channel) read(ctx context.Context, rpc *call, isWeak bool) *Error {
 	}
 }
 
-func (c channel) writeHeaders(ctx context.Context) []string {
+func writeHeaders(ctx context.Context, all fences) []string {
 	headers := requireLeader
 	if replication, ok := ctx.Value(replicationKey{}).(Replication); ok {
 		headers = slices.Concat(headers, replication.headers())
 	}
-	return slices.Concat(headers, c.fenceHeaders())
-}
-
-func (c channel) fenceHeaders() []string {
-	if c.fence == "" {
-		return nil
-	}
-	return []string{"quorate-fence", c.fence}
+	return slices.Concat(headers, all.header())
 }
 
 func (c channel) write(ctx context.Context, rpc *call) *Error {
@@ -235,11 +230,11 @@ func (c channel) write(ctx context.Context, rpc *call) *Error {
 		return c.invalid
 	}
 	txn, isTxn := rpc.request.(*pb.TxnRequest)
-	if c.marker != nil && (!isTxn || anyOp(txn, isWrite)) {
+	hasWrites := !isTxn || anyOp(txn, isWrite)
+	if c.marker != nil && hasWrites {
 		return c.writeWithMarker(ctx, rpc)
 	}
-	rpc.headers = c.writeHeaders(ctx)
-	err := c.writeOnce(ctx, rpc)
+	err := c.writeFenced(ctx, rpc, c.fencesFor(ctx, hasWrites))
 	if receipt, ok := ctx.Value(receiptKey{}).(*Receipt); ok {
 		*receipt = Receipt{first(rpc.trailer, "quorate-acked"), first(rpc.trailer, "quorate-degraded")}
 	}
@@ -289,6 +284,12 @@ func (s *reportingStream) RecvMsg(message any) error {
 }
 
 func isWrite(op *pb.RequestOp) bool { return op.GetRequestRange() == nil }
+
+func executeWrites(request *quoratepb.ExecuteRequest) bool {
+	return slices.ContainsFunc(request.Shares, func(share *quoratepb.Share) bool {
+		return slices.ContainsFunc(share.GetOperations(), isWrite)
+	})
+}
 
 func isSerializable(op *pb.RequestOp) bool { return op.GetRequestRange().GetSerializable() }
 

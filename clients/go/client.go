@@ -60,7 +60,10 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 		return nil, notApplied(ErrConfiguration, "%v", err)
 	}
 	c := &Client{conn: &connection{config: config}, pool: sessionPool{granting: make(chan struct{}, 1)}}
-	c.scoped = scoped{channel{Client: c, fence: config.fence}}
+	c.scoped = scoped{channel{Client: c}}
+	if config.fence != "" {
+		c.channel.fences = fences{{text: config.fence}}
+	}
 	c.markerLeases = markerLeases{mutex: make(chan struct{}, 1), byRetention: map[time.Duration]*markerLease{}}
 	c.conn.ctx, c.cancel = context.WithCancel(context.Background())
 	c.conn.settings.Store(loaded)
@@ -88,7 +91,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 func (c *Client) Conn() grpc.ClientConnInterface { return c.scoped.channel }
 
 // unscoped returns a channel without a fence or an idempotency key, for the client's own calls.
-func (c *Client) unscoped() channel { return channel{Client: c} }
+func (c *Client) unscoped() channel { return channel{Client: c, ignoresScope: true} }
 
 func (c *Client) log() *slog.Logger { return c.conn.config.Logger }
 

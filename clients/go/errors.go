@@ -98,7 +98,7 @@ func (e *Error) Revision() int64 {
 // BlockingKey returns the oldest key in the lock's queue for ErrLockBusy, and otherwise an empty string.
 func (e *Error) BlockingKey() string { return e.Details[blockingKeyDetail] }
 
-// Unwrap returns the error of etcd, the context or an interceptor, if there is one.
+// Unwrap returns the error of etcd, the context, an interceptor or the function of [Lock.Run], if there is one.
 func (e *Error) Unwrap() error { return e.cause }
 
 // OutcomeOf returns Applied for nil, and Unknown for errors of other packages.

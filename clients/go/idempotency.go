@@ -98,7 +98,13 @@ func (c channel) writeWithMarker(ctx context.Context, rpc *call) *Error {
 		return c.alreadyApplied(ctx, found[0])
 	}
 	reply.Responses = reply.Responses[:last]
-	switch response := rpc.reply.(type) {
+	copyTxnResponse(rpc.reply, &reply)
+	return nil
+}
+
+// copyTxnResponse fills in the response to a put, delete or Txn that was sent in the form that asTxn returns.
+func copyTxnResponse(into any, reply *pb.TxnResponse) {
+	switch response := into.(type) {
 	case *pb.PutResponse:
 		proto.Merge(response, reply.Responses[0].GetResponsePut())
 		response.Header = reply.Header
@@ -106,9 +112,8 @@ func (c channel) writeWithMarker(ctx context.Context, rpc *call) *Error {
 		proto.Merge(response, reply.Responses[0].GetResponseDeleteRange())
 		response.Header = reply.Header
 	case *pb.TxnResponse:
-		proto.Merge(response, &reply)
+		proto.Merge(response, reply)
 	}
-	return nil
 }
 
 func asTxn(write any) *pb.TxnRequest {

@@ -5,6 +5,7 @@ import (
 	"io"
 	"math"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -22,6 +23,15 @@ type keptLease struct {
 	isQuorate bool
 	ctx       context.Context
 	end       context.CancelCauseFunc
+	expiry    atomic.Pointer[time.Time] // When the lease may expire unless it is renewed.
+}
+
+// confirm records that a grant or renewal that was sent at the given time has succeeded.
+func (l *keptLease) confirm(sent time.Time) { l.expiry.Store(new(sent.Add(l.ttl - l.ttl/driftMargin))) }
+
+// mayHaveEnded also covers an expiry that the renewal has not noticed yet, as after a pause.
+func (l *keptLease) mayHaveEnded() bool {
+	return l.ctx.Err() != nil || time.Now().After(*l.expiry.Load())
 }
 
 // grant creates a lease for the client's own use.
@@ -47,13 +57,16 @@ func (c *Client) keepLease(ctx context.Context, ttl time.Duration) (*keptLease, 
 	lease := &keptLease{id: granted.ID, ttl: time.Duration(granted.TTL) * time.Second}
 	lease.isQuorate = first(trailer, "quorate-session") != ""
 	lease.ctx, lease.end = context.WithCancelCause(c.conn.ctx)
+	lease.confirm(sent)
 	c.leases.Store(lease, nil)
 	go func() {
 		defer c.leases.Delete(lease)
 		var err *Error
 		for err == nil && sleep(lease.ctx, time.Until(sent.Add(lease.ttl/3))) {
-			if sent, err = c.renew(lease, sent.Add(lease.ttl-lease.ttl/driftMargin)); err != nil {
+			if sent, err = c.renew(lease, *lease.expiry.Load()); err != nil {
 				c.lose(lease, notApplied(ErrLockLost, "lease %x was not renewed: %s", lease.id, err.Message))
+			} else {
+				lease.confirm(sent)
 			}
 		}
 	}()

@@ -14,6 +14,7 @@ type Lock struct {
 	KV
 	scoped
 	lease *keptLease
+	fence fence
 	key   string
 }
 
@@ -55,21 +56,18 @@ func Permits(count int) LockOption { return func(r *lockRequest) { r.permits = &
 // call fails with another reason one second later.
 func WaitAtMost(wait time.Duration) LockOption { return func(r *lockRequest) { r.wait = &wait } }
 
-// WithLock holds the named lock while work runs, and returns work's error.
-// The context that work receives ends when the lock may be lost.
+// WithLock acquires the named lock, and calls work in its scope as [Lock.Run] does. Writes in the scope are fenced, and
+// the error matches ErrLockLost if the lock was lost.
 func (c *Client) WithLock(ctx context.Context, name string, ttl time.Duration, work func(context.Context, *Lock) error) error {
 	lock, err := c.Lock(ctx, name, ttl)
 	if err != nil {
 		return err
 	}
-	defer lock.Release()
-	ctx, cancel := lock.lease.bind(ctx)
-	defer cancel()
-	return work(ctx, lock)
+	return lock.Run(ctx, func(ctx context.Context) error { return work(ctx, lock) })
 }
 
 // Fence returns the lock's fence. Another process passes it to [Client.WithFence], or gets it in $QUORATE_FENCE.
-func (l *Lock) Fence() string { return l.channel.fence }
+func (l *Lock) Fence() string { return l.fence.text }
 
 // Token returns the fencing token for other systems: a number that is higher for each later holder.
 func (l *Lock) Token() int64 {
@@ -84,7 +82,12 @@ func (l *Lock) Key() string { return l.key }
 func (l *Lock) Lost() <-chan struct{} { return l.lease.ctx.Done() }
 
 // Release gives up the lock. If it fails, the lock expires after its TTL.
-func (l *Lock) Release() error { return l.channel.revoke(context.Background(), l.lease) }
+func (l *Lock) Release() error {
+	if !l.fence.holder.isReleased.Swap(true) {
+		l.fence.holder.wasLost.Store(l.lease.mayHaveEnded())
+	}
+	return l.channel.revoke(context.Background(), l.lease)
+}
 
 // monitorKey detects that the lock's key was deleted, which breaks the lock but leaves the lease alive.
 func (l *Lock) monitorKey() {
@@ -96,8 +99,8 @@ func (l *Lock) monitorKey() {
 }
 
 // bind returns a context that also ends with the lease.
-func (l *keptLease) bind(ctx context.Context) (context.Context, context.CancelFunc) {
+func (l *keptLease) bind(ctx context.Context) (context.Context, context.CancelCauseFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(l.ctx, func() { cancel(context.Cause(l.ctx)) })
-	return ctx, func() { stop(); cancel(nil) }
+	return ctx, func(cause error) { stop(); cancel(cause) }
 }

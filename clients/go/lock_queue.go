@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"quorate.dev/client/internal/lockpb"
@@ -106,15 +107,17 @@ func (c *Client) joinQueue(ctx context.Context, r lockRequest, giveUp time.Time)
 		blocker := make(chan string, 1)
 		go func() { blocker <- c.blockerNearDeadline(waiting, r.name, lease.id) }()
 		err = c.send(waiting, repeatable, rpc, requireLeader...)
-		cancel()
-		fence := first(rpc.trailer, "quorate-fence")
+		cancel(nil)
+		text := first(rpc.trailer, "quorate-fence")
 		hasExpired := lease.ctx.Err() != nil || (err != nil && err.Is(ErrLeaseNotFound))
-		if err == nil && fence == "" {
+		if err == nil && text == "" {
 			err = notApplied(ErrUnsupported, "no fencing token: the server is not Quorate, or the name is too long")
 		}
 		if err == nil && !hasExpired {
-			fenced := channel{Client: c, fence: fence, lease: lease}
-			lock := &Lock{KV: newKV(fenced), scoped: scoped{fenced}, lease: lease, key: string(key())}
+			header := rpc.reply.(interface{ GetHeader() *pb.ResponseHeader }).GetHeader()
+			own := fence{text, &holder{client: c, lease: lease, clusterID: header.GetClusterId()}}
+			fenced := channel{Client: c, fences: c.channel.fences.plus(own)}
+			lock := &Lock{KV: newKV(fenced), scoped: scoped{fenced}, lease: lease, fence: own, key: string(key())}
 			go lock.monitorKey()
 			return lock, nil
 		}

@@ -14,7 +14,8 @@ func (c *Client) ReadRegister(ctx context.Context, key string) (value string, fo
 }
 
 // WriteRegister writes a quorum register. A write with an Unknown outcome is not retried, because that would be a
-// second write, and it may take effect at any later time. A client that has a fence cannot write registers.
+// second write, and it may take effect at any later time. A register cannot be fenced, so the write is refused
+// in the scope of a lock, and by a client that has a fence.
 func (c *Client) WriteRegister(ctx context.Context, key, value string) error {
 	request := &quoratepb.WriteRegisterRequest{Key: []byte(key), Value: []byte(value)}
 	return c.Conn().Invoke(ctx, "/quorate.v1.Register/Write", request, &quoratepb.WriteRegisterResponse{})

@@ -18,20 +18,21 @@ type scoped struct{ channel channel }
 func newScope(c channel) *Scope { return &Scope{newKV(c), scoped{c}} }
 
 // WithFence returns a view whose writes are applied only while a lock is held, typically by another process. fence is
-// the result of [Lock.Fence], and replaces any earlier fence. If it is empty or malformed, writes fail with
-// ErrInvalidArgument.
+// the result of [Lock.Fence], and replaces the view's own fence. Those of the caller's scope still apply. If it is empty
+// or malformed, writes fail with ErrInvalidArgument.
 func (s scoped) WithFence(fence string) *Scope {
 	c := s.channel
-	c.fence, c.lease = strings.TrimSpace(fence), nil
-	if c.fence == "" {
+	c.fences = fences{{text: strings.TrimSpace(fence)}}
+	if c.fences[0].text == "" {
 		c.invalid = cmp.Or(c.invalid, notApplied(ErrInvalidArgument, "the fence is empty: pass the result of Lock.Fence"))
 	}
 	return newScope(c)
 }
 
-// WithoutFence returns a view whose writes are not fenced, for example by $QUORATE_FENCE.
+// WithoutFence returns a view whose writes are not fenced, either by $QUORATE_FENCE or by the scope of a lock.
 func (s scoped) WithoutFence() *Scope {
 	c := s.channel
-	c.fence, c.lease = "", nil
+	c.fences = nil
+	c.ignoresScope = true
 	return newScope(c)
 }

@@ -189,8 +189,8 @@ func (c channel) execute(ctx context.Context, tx Transaction) (*Committed, *Erro
 	}
 	if result.State == quoratepb.TransactionState_ABORTING || result.State == quoratepb.TransactionState_ABORTED {
 		failure := aborted(&result)
-		if c.lease != nil && failure.abort.Kind == AbortLockLost {
-			c.lose(c.lease, notApplied(ErrLockLost, "%s", failure.Message))
+		if failure.abort.Kind == AbortLockLost {
+			c.fencesFor(ctx, executeWrites(request)).reportLost(notApplied(ErrLockLost, "%s", failure.Message))
 		}
 		return nil, failure
 	}

@@ -114,7 +114,7 @@ def test_no_item_is_oversold_or_sold_twice(cluster, tmp_path, cleanup):
 
 
 def test_the_checker_catches_a_seller_without_a_fence(cluster, tmp_path, cleanup):
-    unfenced = (APPS / "inventory.py").read_text().replace("lock.txn(", "client.txn(")
+    unfenced = (APPS / "inventory.py").read_text().replace("lock.txn(", "client.without_fence().txn(")
     sellers = {"go": SELLERS["go"], "unfenced": [sys.executable, "-c", unfenced]}
     market = Market(cluster(), 50, sellers, tmp_path, cleanup)
     wait_for(lambda: market.freeze_holder("unfenced"))

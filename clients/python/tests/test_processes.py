@@ -167,7 +167,7 @@ def test_the_command_of_quoratectl_lock_inherits_its_fence(quorate_member: Membe
         with quorate.Client() as client:
             client.put("k", "fenced")
             forged = client.with_fence(os.environ["QUORATE_FENCE"] + "0")
-            assert client._core._store.fence == os.environ["QUORATE_FENCE"]
+            assert [fence.text for fence in client._core._store.fences] == [os.environ["QUORATE_FENCE"]]
             try:
                 forged.put("k", "stale")
             except quorate.QuorateError as error:

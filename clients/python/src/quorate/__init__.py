@@ -18,6 +18,7 @@ from ._errors import (
 )
 from ._proto.mvcc_pb2 import Event, KeyValue
 from ._results import RangeResult, Replication, Status, WriteResult
+from ._scope import without_fence
 from ._transaction import Committed, Share, uuid7
 
 __all__ = [
@@ -51,4 +52,5 @@ __all__ = [
     "aio",
     "op",
     "uuid7",
+    "without_fence",
 ]

@@ -235,10 +235,11 @@ class Lock(Keys):
     release = _blocking(_lock.Lock.release)
 
     def __enter__(self: AnyLock) -> AnyLock:
+        run(cast(_lock.Lock, self._core).__aenter__())
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.release()
+    def __exit__(self, *exception: object) -> None:
+        run(cast(_lock.Lock, self._core).__aexit__(*exception))
 
 
 @_documented_like(_lock.Leadership)

@@ -10,6 +10,7 @@ from ._config import Config
 from ._connection import Connection, Route
 from ._encoding import Data, key_range, to_bytes
 from ._errors import TRANSIENT, QuorateError, Reason
+from ._fence import OPT_OUT, Fence, lock_names
 from ._keys import Keys
 from ._lease import Lease
 from ._lock import Leadership, Lock, Wait, acquire, limit_header
@@ -41,7 +42,8 @@ class CoreClient(Keys):
     def __init__(self, runtime: Runtime, config: Config, timeout: float) -> None:
         deadline_for(timeout, timeout)  # Validates the timeout.
         config = config.with_environment()
-        super().__init__(Store(Session(Connection(runtime, config, timeout)), fence=config.fence.strip()))
+        fences = (Fence(config.fence.strip()),) if config.fence.strip() else ()
+        super().__init__(Store(Session(Connection(runtime, config, timeout)), fences=fences))
 
     async def connect(self) -> None:
         """Connect and log in. If no endpoint works, fail at once with the cause for each, and close the client."""
@@ -174,8 +176,11 @@ class CoreClient(Keys):
 
     async def write_register(self, key: Data, value: Data, *, timeout: float | None = None) -> None:
         """Write a quorum register. After UnknownOutcomeError the value may appear at any later time."""
-        if self._marker or self._store.fence:
-            raise ValueError("registers support neither fences nor idempotency keys: use a client without them")
+        problem = "registers support neither fences nor idempotency keys"
+        if self._marker:
+            raise ValueError(f"{problem}: use a client without them")
+        if fences := self._store.write_fences():
+            raise ValueError(f"{problem}, and this write is under the lock {lock_names(fences)}: {OPT_OUT}")
         request = WriteRegisterRequest(key=self._store.prefix + to_bytes(key), value=to_bytes(value, "value"))
         call = Call("/quorate.v1.Register/Write", request, self._session.deadline(timeout), headers=())
         await self._session.send(Safety.UNREPEATABLE, call)

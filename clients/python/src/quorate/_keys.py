@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from . import op
 from ._encoding import Data, to_bytes
+from ._fence import Fence
 from ._idempotency import Marker
 from ._proto import kv_pb2 as pb
 from ._proto.mvcc_pb2 import KeyValue
@@ -45,13 +46,16 @@ class Keys:
         return self._view(replace(self._store, prefix=self._store.prefix + to_bytes(prefix, "prefix")), self._marker)
 
     def with_fence(self: AnyKeys, fence: str) -> AnyKeys:
-        """Return a view whose writes succeed only while the lock with this `Lock.fence` is held, in any process."""
+        """Return a view whose writes succeed only while the lock with this `Lock.fence` is held, in any process.
+
+        The fence replaces the view's own fence. Those of the enclosing `with` blocks still apply.
+        """
         if not fence.strip():
             raise ValueError("fence is empty: pass the fence of a lock, or call without_fence()")
-        return self._view(replace(self._store.unfenced(), fence=fence.strip()), self._marker)
+        return self._view(replace(self._store, fences=(Fence(fence.strip()),)), self._marker)
 
     def without_fence(self: AnyKeys) -> AnyKeys:
-        """Return a view whose writes do not depend on a lock."""
+        """Return a view whose writes do not depend on a lock, even inside the `with` block of one."""
         return self._view(self._store.unfenced(), self._marker)
 
     def with_idempotency_key(

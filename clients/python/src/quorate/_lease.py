@@ -29,6 +29,10 @@ class Renewer:
         self.runtime = connection.runtime
         self.pinned: object = None
         """An object that must not be garbage collected while the lease is being renewed."""
+        self.is_revoked = False
+        """Whether a member has confirmed that the lease is gone."""
+        self.revocation_failure = "the client is closed or cannot be used here"
+        """Why the last revocation failed. The initial value applies if it could not be started."""
         self._connection, self._registry = connection, registry
         self._grant_ended = connection.runtime.signal()
         self._is_revoking = False
@@ -48,6 +52,11 @@ class Renewer:
             self._expiry = await self._renew_before(deadline)
         if not self.lost.is_set():
             self.runtime.spawn("quorate-lease", self._keep_alive)
+
+    @property
+    def may_have_ended(self) -> bool:
+        """Unlike `lost`, this also covers an expiry that the renewal has not noticed yet, as after a pause."""
+        return self.lost.is_set() or self._expiry.left == 0
 
     async def revoke(self, timeout: float | None = None) -> None:
         self._stop()
@@ -75,8 +84,11 @@ class Renewer:
             # A cancelled caller leaves its grant running, because only the response says which lease to revoke.
             if await self.runtime.wait(self._grant_ended, deadline.left) and self.id:
                 call = Call("/etcdserverpb.Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=self.id), deadline)
-                with suppress(QuorateError):
-                    await send(self._connection, Safety.REPEATABLE, call)
+                await send(self._connection, Safety.REPEATABLE, call)
+                self.is_revoked = True
+        except QuorateError as error:
+            self.is_revoked |= error.reason is Reason.LEASE_NOT_FOUND
+            self.revocation_failure = str(error)
         finally:
             self._registry.discard(self)
 

@@ -4,13 +4,15 @@ import asyncio
 import math
 import os
 import warnings
+import weakref
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TypeVar, cast
 
 from ._encoding import Data, to_bytes
-from ._errors import TRANSIENT, NotAppliedError, QuorateError, Reason
+from ._errors import TRANSIENT, NotAppliedError, QuorateError, Reason, UnknownOutcomeError
+from ._fence import Fence, Holder
 from ._idempotency import Marker
 from ._keys import Keys
 from ._lease import Renewer
@@ -19,6 +21,7 @@ from ._proto.kv_pb2 import PutRequest, RangeRequest
 from ._proto.lock_pb2 import LockRequest, LockResponse
 from ._retry import REQUIRE_LEADER, Call, Deadline, Safety, deadline_for
 from ._runtime import Headers, Reply, log, on_drop
+from ._scope import Block
 from ._session import Session
 from ._store import Store
 
@@ -38,6 +41,7 @@ class Grant:
     lease: Renewer
     key: bytes
     fence: str
+    cluster_id: int
 
 
 async def _monitor_key(store: Store, lease: Renewer, key: bytes) -> None:
@@ -67,12 +71,18 @@ class Lock(Keys):
     """A held lock or permit. Leaving a `with` block releases it, and so does dropping the last reference to it.
 
     Its writes and transactions are fenced: once the lock is lost, they change nothing and fail with reason LOCK_LOST.
+    Inside its `with` block, so are the writes of every client, also in the tasks and threads that the block starts. If
+    the lock was lost, leaving the block raises an error with reason LOCK_LOST.
+
     The event `lost` is set when the lock was released or may have expired. Another process can pass the string `fence`
     to `with_fence`. The number `token` increases with each holder, for systems that check fencing tokens themselves.
     """
 
     def __init__(self, store: Store, marker: Marker | None, grant: Grant) -> None:
-        super().__init__(replace(store, fence=grant.fence, lost=grant.lease.lost), marker)
+        self._holder = Holder(weakref.ref(store.session), grant.cluster_id, grant.lease.lost)
+        self._fence = Fence(grant.fence, self._holder)
+        self._blocks: list[Block] = []
+        super().__init__(replace(store, fences=(*store.fences, self._fence)), marker)
         self.key = grant.key.removeprefix(store.prefix)
         self.fence = grant.fence
         self.token = int(grant.fence.rpartition(".")[2])
@@ -81,15 +91,62 @@ class Lock(Keys):
         on_drop(grant, partial(_release_dropped, grant.lease, grant.key))
         grant.lease.runtime.spawn("quorate-lock", partial(_monitor_key, Store(store.session), grant.lease, grant.key))
 
-    async def release(self) -> None:
-        """Give up the lock. If the cluster is unreachable, the lock expires instead."""
-        await self._grant.lease.revoke()
+    async def release(self) -> bool:
+        """Give up the lock, and return whether the cluster confirmed that.
+
+        If it did not, this logs a warning, and the lock expires after its TTL.
+        """
+        return await self._release(None)
+
+    async def _release(self, timeout: float | None) -> bool:
+        lease = self._grant.lease
+        if not self._holder.is_released:
+            self._holder.was_lost = lease.may_have_ended
+        self._holder.is_released = True
+        await lease.revoke(timeout)
+        if not lease.is_revoked:
+            message = "could not release the lock %r, which expires within %d seconds: %s"
+            log.warning(message, self._fence.lock_name, lease.ttl, lease.revocation_failure)
+        return lease.is_revoked
+
+    async def _is_lost(self, deadline: Deadline) -> bool:
+        """Return whether the lease may have ended, or a member confirms that the lock's key is gone or was restored."""
+        if self._grant.lease.may_have_ended:
+            return True
+        key, incarnation, token = self._fence.parse()
+        try:
+            found, (_, history) = await Store(self._session).range_with_history(RangeRequest(key=key), deadline)
+        except QuorateError:
+            return False  # The lease was valid when the block ended.
+        return history[1:] != [str(incarnation)] or [kv.create_revision for kv in found.kvs] != [token]
 
     async def __aenter__(self: AnyLock) -> AnyLock:
+        self._blocks.append(Block(self._fence))
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.release()
+    async def __aexit__(self, *exception: object) -> None:
+        error = next((one for one in exception if isinstance(one, BaseException)), None)
+        if self._blocks:
+            self._blocks.pop().leave()
+        lease = self._grant.lease
+        if lease.runtime.pid != os.getpid():
+            return
+        # A cancellation or an interrupt must reach the caller unchanged, and so must the first report of the loss.
+        is_reported = isinstance(error, QuorateError) and error.reason is Reason.LOCK_LOST
+        needs_check = error is None or (isinstance(error, Exception) and not is_reported)
+        if self._holder.is_released:
+            is_lost = needs_check and self._holder.was_lost
+        else:
+            self._holder.is_released = True
+            deadline = Deadline(min(lease.ttl, self._session.connection.timeout))
+            try:
+                is_lost = needs_check and await self._is_lost(deadline)
+            finally:
+                await self._release(max(deadline.left, ABANDON_TIMEOUT))
+        if is_lost:
+            problem = f"the lock {self._fence.lock_name!r} was lost before its block ended"
+            remedy = "acquire it again and reread your data; earlier writes of the block remain"
+            raise UnknownOutcomeError(Reason.LOCK_LOST, f"{problem}: {remedy}") from error
 
 
 class Leadership(Lock):
@@ -100,7 +157,7 @@ class Leadership(Lock):
         # Unlike the Proclaim RPC, a put has a request ID, so a delayed retry cannot undo a later value.
         grant = self._grant
         request = PutRequest(key=grant.key, value=to_bytes(value, "value"), lease=grant.lease.id)
-        store = Store(self._session, fence=grant.fence, lost=grant.lease.lost)
+        store = replace(self._store, prefix=b"", fences=(self._fence,))
         await store.put(request, None, self._session.deadline(timeout))
 
 
@@ -172,6 +229,9 @@ def _grant_of(request: LockRequest | CampaignRequest, lease: Renewer, reply: Rep
     if "quorate-fence" not in reply.trailers:
         message = "no fencing token: the server is not Quorate, or the name is too long"
         raise NotAppliedError(Reason.UNSUPPORTED, message)
+    fence = reply.trailers["quorate-fence"]
     if isinstance(request, LockRequest):
-        return Grant(lease, LockResponse.FromString(reply.data).key, reply.trailers["quorate-fence"])
-    return Grant(lease, CampaignResponse.FromString(reply.data).leader.key, reply.trailers["quorate-fence"])
+        locked = LockResponse.FromString(reply.data)
+        return Grant(lease, locked.key, fence, locked.header.cluster_id)
+    elected = CampaignResponse.FromString(reply.data)
+    return Grant(lease, elected.leader.key, fence, elected.header.cluster_id)

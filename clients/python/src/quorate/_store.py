@@ -1,4 +1,4 @@
-"""Sends key requests and transactions, within a namespace and under a fence."""
+"""Sends key requests and transactions, within a namespace and under the fences that apply."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -7,13 +7,15 @@ from dataclasses import dataclass, replace
 from google.protobuf.message import Message
 
 from . import op
-from ._errors import AbortKind, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
+from ._errors import AbortKind, AppliedError, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
+from ._fence import OPT_OUT, Fence, distinct, lock_names, require_one_fence, with_fence_compares, without_fence_compares
 from ._namespace import qualified, relative
 from ._proto import kv_pb2 as pb
 from ._proto.transactions_pb2 import ExecuteRequest, Transaction
 from ._results import RangeResult, Replication, WriteResult
 from ._retry import REQUIRE_LEADER, Call, Deadline, Safety
-from ._runtime import Headers, Reply, Signal
+from ._runtime import Headers, Reply
+from ._scope import fences_in_scope
 from ._session import Session
 from ._transaction import Committed, committed, uuid7
 
@@ -34,26 +36,35 @@ def writes(operations: Iterable[op.RequestOp]) -> bool:
     )
 
 
+@contextmanager
+def _outcome_of_branch(request: pb.TxnRequest) -> Iterator[None]:
+    """Correct the outcome of a txn whose compares include fences. If one of those is false, neither branch runs."""
+    try:
+        yield
+    except AppliedError as error:
+        if error.succeeded is False:
+            raise with_outcome(error, Outcome.UNKNOWN if writes(request.failure) else Outcome.NOT_APPLIED) from None
+        raise
+
+
 @dataclass(frozen=True)
 class Store:
     session: Session
     prefix: bytes = b""
-    fence: str = ""
-    lost: Signal | None = None
-    """Set when a member rejects the fence."""
+    fences: tuple[Fence, ...] = ()
+    """The view's own fences, outermost first."""
+    uses_scope: bool = True
+    """Whether writes also carry the fences of the enclosing `with` blocks."""
 
     def unfenced(self) -> "Store":
-        return replace(self, fence="", lost=None)
+        return replace(self, fences=(), uses_scope=False)
 
-    @contextmanager
-    def fenced(self) -> Iterator[Headers]:
-        try:
-            yield [("quorate-fence", self.fence)] if self.fence else []
-        except QuorateError as error:
-            is_lost = error.abort_cause is not None and error.abort_cause.kind is AbortKind.LOCK_LOST
-            if self.lost and (is_lost or error.reason in (Reason.LOCK_LOST, Reason.RESTORED)):
-                self.lost.set()
-            raise
+    def write_fences(self) -> list[Fence]:
+        """Return all fences that a write of the caller must carry."""
+        if not self.uses_scope:
+            return list(self.fences)
+        enclosing = [outer for fence in self.fences if fence.holder for outer in fence.holder.enclosing]
+        return distinct([*enclosing, *fences_in_scope(), *self.fences])
 
     async def range(
         self, request: pb.RangeRequest, deadline: Deadline, consistency: str = "linearizable"
@@ -71,24 +82,35 @@ class Store:
         return RangeResult(relative(self.prefix, response.kvs), revision, response.more, response.count), history
 
     async def put(self, request: pb.PutRequest, replication: Replication | None, deadline: Deadline) -> WriteResult:
-        reply = await self._write("Put", request, replication, deadline)
+        if len(fences := self.write_fences()) > 1:
+            return await self.txn(pb.TxnRequest(success=[op.RequestOp(request_put=request)]), replication, deadline)
+        reply = await self._write("Put", qualified(self.prefix, request), fences, replication, deadline)
         return WriteResult(pb.PutResponse.FromString(reply.data).header.revision, *_receipt(reply))
 
     async def delete(
         self, request: pb.DeleteRangeRequest, replication: Replication | None, deadline: Deadline
     ) -> WriteResult:
-        reply = await self._write("DeleteRange", request, replication, deadline)
+        if len(fences := self.write_fences()) > 1:
+            operation = op.RequestOp(request_delete_range=request)
+            return await self.txn(pb.TxnRequest(success=[operation]), replication, deadline)
+        reply = await self._write("DeleteRange", qualified(self.prefix, request), fences, replication, deadline)
         response = pb.DeleteRangeResponse.FromString(reply.data)
         return WriteResult(response.header.revision, *_receipt(reply), deleted=response.deleted)
 
     async def txn(self, request: pb.TxnRequest, replication: Replication | None, deadline: Deadline) -> WriteResult:
-        only_reads = all(one.HasField("request_range") for one in (*request.success, *request.failure))
-        if only_reads and not self.fence and not replication:
-            call = Call("/etcdserverpb.KV/Txn", qualified(self.prefix, request), deadline)
-            reply = await self.session.send(Safety.READ_ONLY, call)
+        request = qualified(self.prefix, request)
+        operations = [*request.success, *request.failure]
+        fences = self.write_fences() if writes(operations) else self.fences[-1:]
+        if all(one.HasField("request_range") for one in operations) and not fences and not replication:
+            reply = await self.session.send(Safety.READ_ONLY, Call("/etcdserverpb.KV/Txn", request, deadline))
+        elif len(fences) > 1:
+            with _outcome_of_branch(request):
+                reply = await self._write("Txn", with_fence_compares(request, fences), fences, replication, deadline)
         else:
-            reply = await self._write("Txn", request, replication, deadline)
+            reply = await self._write("Txn", request, fences, replication, deadline)
         response = pb.TxnResponse.FromString(reply.data)
+        if len(fences) > 1:
+            response = without_fence_compares(response, fences)
         deleted = sum(one.response_delete_range.deleted for one in response.responses)
         ranges = [one.response_range for one in response.responses if one.HasField("response_range")]
         reads = [relative(self.prefix, one.kvs) for one in ranges]
@@ -99,9 +121,14 @@ class Store:
         if self.prefix:
             raise ValueError("a namespace cannot span clusters: run the transaction on the client itself")
         has_own_id, request.client_id = bool(request.client_id), request.client_id or uuid7()
-        with self.fenced() as fence:
+        has_writes = any(writes(share.operations) for share in request.shares)
+        fences = self.write_fences() if has_writes else self.fences[-1:]
+        require_one_fence(fences)
+        # A released lock is left for the coordinator to refuse, because a repeat must learn the first call's outcome.
+        with self._fence_header(fences) as fence:
             headers = [REQUIRE_LEADER, ("allow-committing", "true"), *fence]
             try:
+                await self._require_same_cluster(fences, deadline)
                 call = Call("/quorate.v1.Transactions/Execute", request, deadline, headers)
                 reply = await self.session.send(Safety.REPEATABLE, call)
             except QuorateError as error:
@@ -111,8 +138,42 @@ class Store:
                 raise
             return committed(Transaction.FromString(reply.data))
 
-    async def _write(self, name: str, request: Message, replication: Replication | None, deadline: Deadline) -> Reply:
-        with self.fenced() as fence:
+    async def _write(
+        self, name: str, request: Message, fences: Sequence[Fence], replication: Replication | None, deadline: Deadline
+    ) -> Reply:
+        if released := [fence for fence in fences if fence.is_released]:
+            problem = f"the lock {lock_names(released)} was released"
+            remedy = "finish the write before that, or start its task or thread under `with quorate.without_fence():`"
+            raise NotAppliedError(Reason.LOCK_LOST, f"{problem}: {remedy}")
+        await self._require_same_cluster(fences, deadline)
+        with self._fence_header(fences) as fence:
             headers = [REQUIRE_LEADER, *fence, *(replication.headers() if replication else ())]
-            call = Call(f"/etcdserverpb.KV/{name}", qualified(self.prefix, request), deadline, headers)
-            return await self.session.write(call)
+            return await self.session.write(Call(f"/etcdserverpb.KV/{name}", request, deadline, headers))
+
+    async def _require_same_cluster(self, fences: Sequence[Fence], deadline: Deadline) -> None:
+        """Refuse a lock that another client of this process has acquired in another cluster."""
+        for fence in fences:
+            holder = fence.holder
+            if not holder or holder.session() is self.session or self.session in holder.other_sessions:
+                continue
+            request = pb.RangeRequest(key=fence.parse().key)
+            _, (cluster_id, _) = await Store(self.session).range_with_history(request, deadline)
+            if cluster_id != holder.cluster_id:
+                problem = f"the lock {fence.lock_name!r} is in another cluster, and cannot fence this client"
+                remedy = f"call execute on a client of the lock's cluster, or {OPT_OUT}"
+                raise NotAppliedError(Reason.INVALID_ARGUMENT, f"{problem}: {remedy}")
+            holder.other_sessions.add(self.session)
+
+    @contextmanager
+    def _fence_header(self, fences: Sequence[Fence]) -> Iterator[Headers]:
+        """Yield the header of the last fence, and mark its lock as lost if a member rejects it."""
+        try:
+            yield [("quorate-fence", fences[-1].text)] if fences else []
+        except QuorateError as error:
+            is_aborted = error.abort_cause is not None and error.abort_cause.kind is AbortKind.LOCK_LOST
+            is_rejected = is_aborted or error.reason in (Reason.LOCK_LOST, Reason.RESTORED)
+            holder = fences[-1].holder if fences else None
+            # The event of another client's lock may belong to the event loop of another thread.
+            if is_rejected and holder and holder.session() is self.session:
+                holder.lost.set()
+            raise
