@@ -25,7 +25,7 @@ var guaranteeHeaders = []string{"quorate-fence", "quorate-ack", "quorate-ack-tim
 // channel carries the calls of etcd's client. It adds Quorate's headers, and retries where that is safe.
 type channel struct {
 	*Client
-	fences       fences  // The view's own fences.
+	fences       *fences // The view's own fences, or nil. A slice would make Lock and Scope incomparable.
 	ignoresScope bool    // Whether writes omit the fences of the caller's scope.
 	marker       *marker // The caller's idempotency key, if any.
 	invalid      *Error  // Fails every write, because the scope was given an invalid fence or key.
@@ -127,7 +127,7 @@ func (c channel) Invoke(ctx context.Context, method string, request, reply any, 
 		return nil
 	}
 	if err.Is(ErrRestored) {
-		c.fences.reportIfRejected(ctx, err)
+		c.ownFences().reportIfRejected(ctx, err)
 	}
 	return err
 }
@@ -137,7 +137,7 @@ func (c channel) dispatch(ctx context.Context, rpc *call) *Error {
 	case *pb.RangeRequest:
 		return c.read(ctx, rpc, request.Serializable)
 	case *pb.TxnRequest:
-		if len(c.fences) == 0 && c.invalid == nil && !anyOp(request, isWrite) {
+		if c.fences == nil && c.invalid == nil && !anyOp(request, isWrite) {
 			return c.read(ctx, rpc, anyOp(request, isSerializable))
 		}
 		return c.write(ctx, rpc)

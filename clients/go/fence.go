@@ -128,21 +128,28 @@ func errReleased(f fence) *Error {
 		"the context quorate.WithoutFence(context.WithoutCancel(ctx))", f.lockName())
 }
 
+func (c channel) ownFences() fences {
+	if c.fences == nil {
+		return nil
+	}
+	return *c.fences
+}
+
 // fencesFor returns the fences that a request must carry. One that only reads is not affected by the caller's scope.
 func (c channel) fencesFor(ctx context.Context, hasWrites bool) fences {
 	switch {
 	case !hasWrites:
-		return c.fences.innermost()
+		return c.ownFences().innermost()
 	case c.ignoresScope:
-		return c.fences
+		return c.ownFences()
 	}
 	var enclosing fences
-	for _, own := range c.fences {
+	for _, own := range c.ownFences() {
 		if own.holder != nil && own.holder.enclosing.Load() != nil {
 			enclosing = *own.holder.enclosing.Load()
 		}
 	}
-	return enclosing.plus(scopeOf(ctx).fences...).plus(c.fences...)
+	return enclosing.plus(scopeOf(ctx).fences...).plus(c.ownFences()...)
 }
 
 // requireSameCluster refuses a lock that another client of this process has acquired in another cluster.

@@ -116,7 +116,7 @@ func (c *Client) joinQueue(ctx context.Context, r lockRequest, giveUp time.Time)
 		if err == nil && !hasExpired {
 			header := rpc.reply.(interface{ GetHeader() *pb.ResponseHeader }).GetHeader()
 			own := fence{text, &holder{client: c, lease: lease, clusterID: header.GetClusterId()}}
-			fenced := channel{Client: c, fences: c.channel.fences.plus(own)}
+			fenced := channel{Client: c, fences: new(c.channel.ownFences().plus(own))}
 			lock := &Lock{KV: newKV(fenced), scoped: scoped{fenced}, lease: lease, fence: own, key: string(key())}
 			go lock.monitorKey()
 			return lock, nil

@@ -212,10 +212,11 @@ func TestLockScopes(t *testing.T) {
 	t.Run("a restore ends a scope although it restores the key", func(t *testing.T) {
 		fails(t, client.WithLock(outside, "outer", longTTL, func(context.Context, *Lock) error {
 			m.restore()
-			return client.WithLock(outside, "inner", longTTL, func(ctx context.Context, _ *Lock) error {
+			check(client.WithLock(outside, "inner", longTTL, func(ctx context.Context, _ *Lock) error {
 				fails(t, errorOf(client.Put(ctx, "k", "stale")), ErrRestored, NotApplied)
 				return nil
-			})
+			}))
+			return nil
 		}), ErrLockLost, Unknown)
 	})
 }

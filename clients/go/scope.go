@@ -22,8 +22,9 @@ func newScope(c channel) *Scope { return &Scope{newKV(c), scoped{c}} }
 // or malformed, writes fail with ErrInvalidArgument.
 func (s scoped) WithFence(fence string) *Scope {
 	c := s.channel
-	c.fences = fences{{text: strings.TrimSpace(fence)}}
-	if c.fences[0].text == "" {
+	fence = strings.TrimSpace(fence)
+	c.fences = &fences{{text: fence}}
+	if fence == "" {
 		c.invalid = cmp.Or(c.invalid, notApplied(ErrInvalidArgument, "the fence is empty: pass the result of Lock.Fence"))
 	}
 	return newScope(c)
