@@ -7,7 +7,7 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 import quorate
@@ -24,8 +24,15 @@ def break_lock(client: Client, lock: Lock | aio.Lock) -> None:
     assert client.without_fence().delete(lock.key).deleted == 1
 
 
-def ends_lost() -> AbstractContextManager[pytest.ExceptionInfo[UnknownOutcomeError]]:
-    return fails(Reason.LOCK_LOST, UnknownOutcomeError, match="before its block ended")
+@contextmanager
+def ends_lost(cause: type[Exception] | None = None) -> Iterator[None]:
+    """Expect LOCK_LOST from the end of a block. A failed assertion in the block would become its cause."""
+    with fails(Reason.LOCK_LOST, UnknownOutcomeError, match="before its block ended") as caught:
+        yield
+    first = caught.value
+    while isinstance(first.__cause__, UnknownOutcomeError):
+        first = first.__cause__
+    assert isinstance(first.__cause__, cause or type(None)), repr(first.__cause__)
 
 
 SELLER = """
@@ -107,10 +114,9 @@ def test_every_write_of_every_client_carries_the_fence(cluster: Cluster, connect
 
 def test_a_block_reports_a_loss_without_hiding_its_own_error(quorate_client: Client) -> None:
     client = quorate_client
-    with ends_lost() as caught, client.lock("lock", ttl=TTL) as lock:
+    with ends_lost(ZeroDivisionError), client.lock("lock", ttl=TTL) as lock:
         break_lock(client, lock)
         raise ZeroDivisionError
-    assert isinstance(caught.value.__cause__, ZeroDivisionError)
     with pytest.raises(KeyboardInterrupt), client.lock("lock", ttl=TTL) as lock:
         break_lock(client, lock)
         raise KeyboardInterrupt
@@ -275,7 +281,7 @@ def test_a_generator_keeps_its_block_in_any_thread(quorate_client: Client) -> No
     lock.put("out of order", "")
     assert len(list(inner)) == 1
 
-    with ends_lost(), contextmanager(lambda: steps("wrapped"))() as lock:
+    with ends_lost(ZeroDivisionError), contextmanager(steps)("wrapped") as lock:
         break_lock(client, lock)
         with fails(Reason.LOCK_LOST):
             client.put("k", "")
