@@ -5,9 +5,10 @@
 //! knows the version of every member, including members that were added but have not joined yet. It then proposes the
 //! lowest of those versions.
 //!
-//! A new cluster and the data of an old release begin below [`ClusterVersion::FLOOR`]. A member serves no write and no
-//! linearizable read until it has applied that version, so other code need not consider a lower one. The leader raises
-//! the version to the floor even if members are absent, because no member works with a peer that supports less.
+//! A new cluster and the data of an old release begin below [`ClusterVersion::FLOOR`]. Until a member has applied that
+//! version, it serves no client write through the log and no linearizable read of keys, so the code for these requests
+//! need not consider a lower one. The leader raises the version to the floor even if members are absent, because no
+//! member works with a peer that supports less.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -424,8 +424,10 @@ impl Member {
             }
             _ => return,
         };
-        // A paused member could not learn the outcome.
-        let (term, leader) = (self.node().term(), self.node().leader().filter(|_| !self.space.is_paused()));
+        // A paused member could not learn the outcome. Below the floor, a leader of the previous release would accept
+        // the write.
+        let may_forward = !self.space.is_paused() && !self.is_below_floor();
+        let (term, leader) = (self.node().term(), self.node().leader().filter(|_| may_forward));
         match (leader, self.requests.get_mut(&token)) {
             (Some(to), Some(Request::Write(write))) => {
                 write.state = WriteState::Forwarded { term };

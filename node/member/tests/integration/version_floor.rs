@@ -76,3 +76,17 @@ fn a_follower_asks_for_a_read_index_only_after_it_has_applied_the_floor() {
     let raised = bench.commit_commands(LEADER, 1, &[Command::ClusterVersion(ClusterVersion::FLOOR)]);
     assert_eq!(raised.questions.len(), 1);
 }
+
+#[test]
+fn a_follower_forwards_a_write_only_after_it_has_applied_the_floor() {
+    let forwards = |output: &StepOutput| {
+        output.messages.iter().filter(|(_, message)| matches!(message, PeerMessage::Forward { .. })).count()
+    };
+    let mut bench = member_at(ClusterVersion::new(0, 6));
+    bench.commit_from(LEADER, 1, 1);
+    let mut early = bench.write(Token(1), "key", 1);
+    early.add(bench.pass(100_000));
+    assert_eq!(forwards(&early), 0);
+    let raised = bench.commit_commands(LEADER, 1, &[Command::ClusterVersion(ClusterVersion::FLOOR)]);
+    assert_eq!(forwards(&raised), 1);
+}

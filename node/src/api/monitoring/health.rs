@@ -139,8 +139,8 @@ fn why_below_floor(handle: &Handle) -> Option<String> {
     let (version, floor) = (overview.cluster_version(), ClusterVersion::FLOOR);
     (is_current && version < floor).then(|| {
         format!(
-            "the cluster is at version {version}, and this member serves from {floor} on: start or remove the absent \
-             members, so that the leader can raise the version"
+            "the cluster is at version {version}, and this member serves from {floor} on. If this lasts, another member \
+             is absent, older or held below {floor}: see docs/operate/upgrades.md#upgrade-from-before-07"
         )
     })
 }

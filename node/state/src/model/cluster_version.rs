@@ -3,9 +3,9 @@
 //! [`crate::Command::ClusterVersion`] raises the agreed version at one log index. The version never decreases, because
 //! the log may already contain entries that a program of a lower version must not apply.
 //!
-//! A member proposes nothing below [`ClusterVersion::FLOOR`], but it still applies entries of every earlier version: at
-//! a start, in a point-in-time restore, on a replica and in a salvage. Each entry must then have the result that it had
-//! when it was first applied, so a `Feature` and its checks are never removed or changed.
+//! A member proposes no client write below [`ClusterVersion::FLOOR`], but it still applies entries of every earlier
+//! version: at a start, in a point-in-time restore, on a replica and in a salvage. Each entry must then have the result
+//! that it had when it was first applied, so a `Feature` and its checks are never removed or changed.
 
 use std::fmt;
 
