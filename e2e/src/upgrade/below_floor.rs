@@ -8,10 +8,9 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use super::cluster::{MixedCluster, node};
 use super::patterns::put;
 use super::rolling::{RollingArgs, audit};
-use super::{CURRENT_VERSION, PREVIOUS_VERSION, contents, eventually};
+use super::{CURRENT_VERSION, OLD_VERSION, PREVIOUS_VERSION, contents, eventually};
 use crate::members::Program;
 
-const OLD_VERSION: &str = "0.6";
 const REMEDY: &str = "start the new one with its previous release again";
 
 pub struct ClusterBelowFloor<'a> {

@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{CURRENT_VERSION, PREVIOUS_VERSION, TOO_OLD, read};
+use super::{CURRENT_VERSION, OLD_VERSION, PREVIOUS_VERSION, TOO_OLD, read};
 use crate::kubernetes::KubernetesArgs;
 use crate::kubernetes::api::KubeApi;
-use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, WRITER, text};
+use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, WRITER, conditions, text};
 use crate::poll::until;
 use crate::scenario::ScenarioReport;
 
@@ -39,7 +39,7 @@ pub struct InstallArgs {
     /// Source tree of the previous release
     #[arg(long)]
     baseline_source: String,
-    /// Also test a fresh chart install, a denied rollback, maxClusterVersion and an incompatible image
+    /// Also test a fresh chart install, an old cluster, rollbacks, retained volumes and an incompatible image
     #[arg(long)]
     extended: bool,
 }
@@ -66,8 +66,13 @@ impl InstallSuite {
         report.scenario("install_yaml_gives_a_ready_cluster", self.install_yaml()).await?;
         if self.args.extended {
             report.scenario("packaged_chart_gives_a_ready_cluster", self.packaged_chart()).await?;
+            report.scenario("cluster_below_the_floor_is_left_alone", self.leave_old_cluster_alone()).await?;
+            report.scenario("stopping_all_members_reaches_the_floor", self.restart_old_cluster()).await?;
+            report.scenario("members_roll_back_under_hold", self.roll_back_members()).await?;
+            report.scenario("new_resource_keeps_image_and_version", self.recreate_resource()).await?;
+            self.uninstall_chart().await?;
         }
-        report.scenario("previous_chart_runs_under_a_writer", self.previous_chart()).await?;
+        report.scenario("previous_chart_runs_under_a_writer", self.previous_chart(None)).await?;
         report.scenario("operator_upgrade_restarts_no_member", self.upgrade_operator()).await?;
         report.scenario("helm_rollback_keeps_crds_and_fields", self.roll_back_chart()).await?;
         if self.args.extended {
@@ -85,7 +90,7 @@ impl InstallSuite {
 
     async fn install_yaml(&self) -> Result<String> {
         self.kubectl(&["apply", "-f", &self.args.install_yaml]).await?;
-        self.create_cluster().await?;
+        self.create_cluster(None).await?;
         self.cluster.plugin(&["status", NAME]).await?;
         let old_crds = format!("{}/crds", self.args.baseline_source);
         expect_denial(self.kubectl(&["apply", "-f", &old_crds]).await)?;
@@ -101,18 +106,58 @@ impl InstallSuite {
 
     async fn packaged_chart(&self) -> Result<String> {
         self.helm(&["install", "quorate", &self.cluster.chart()?, "--create-namespace"]).await?;
-        self.create_cluster().await?;
+        self.create_cluster(None).await?;
         self.uninstall_chart().await?;
         Ok(String::new())
     }
 
-    async fn previous_chart(&self) -> Result<String> {
+    async fn previous_chart(&self, hold: Option<&str>) -> Result<String> {
         let chart = format!("{}/charts/quorate", self.args.baseline_source);
         self.helm(&["install", "quorate", &chart, "--create-namespace", &set_image(&self.args.baseline_image)?])
             .await?;
-        self.create_cluster().await?;
+        self.create_cluster(hold).await?;
         self.cluster.start_writer().await?;
         Ok(String::new())
+    }
+
+    async fn leave_old_cluster_alone(&self) -> Result<String> {
+        self.previous_chart(Some(OLD_VERSION)).await?;
+        let before = self.pods("/metadata/uid").await?;
+        self.upgrade_chart().await?;
+        // A rolling update to this image would stop at the first member, which cannot work with the others.
+        self.cluster.edit(json!({"image": self.args.release_image, "maxClusterVersion": PREVIOUS_VERSION})).await?;
+        let message = until("the reason UnsupportedVersion", LIMIT, POLL, async || {
+            let status = self.cluster.status().await?;
+            let mut all = status["conditions"].as_array().into_iter().flatten();
+            let found = all.find(|condition| condition["reason"] == "UnsupportedVersion");
+            found.map(|condition| text(condition, "/message")).with_context(|| conditions(&status))
+        })
+        .await?;
+        self.cluster.nothing_lost().await?;
+        ensure!(self.pods("/metadata/uid").await? == before, "the new operator restarted members");
+        Ok(message)
+    }
+
+    async fn restart_old_cluster(&self) -> Result<String> {
+        self.cluster.scale(0).await?;
+        self.expect_no_members().await?;
+        self.cluster.scale(3).await?;
+        self.expect_members(&self.args.release_image, PREVIOUS_VERSION).await
+    }
+
+    async fn roll_back_members(&self) -> Result<String> {
+        self.cluster.edit(json!({"image": self.args.baseline_image})).await?;
+        self.expect_members(&self.args.baseline_image, PREVIOUS_VERSION).await
+    }
+
+    /// Deletes the resource but not its volumes, and applies a manifest that has neither an image nor a hold.
+    async fn recreate_resource(&self) -> Result<String> {
+        self.cluster.edit(json!({"storage": {"onClusterDelete": "Retain"}})).await?;
+        self.cluster.ready(3).await?;
+        self.cluster.mine(&["delete", "qcc", NAME]).await?;
+        self.expect_no_members().await?;
+        self.apply_manifest(None).await?;
+        self.expect_members(&self.args.baseline_image, PREVIOUS_VERSION).await
     }
 
     async fn upgrade_operator(&self) -> Result<String> {
@@ -166,15 +211,29 @@ impl InstallSuite {
     async fn roll(&self, hold: Option<&str>) -> Result<String> {
         let image = &self.args.release_image;
         self.cluster.edit(json!({"paused": false, "image": image, "maxClusterVersion": hold})).await?;
-        until("every member to run the release", 3 * LIMIT, POLL, async || {
+        self.expect_members(image, hold.unwrap_or(CURRENT_VERSION)).await
+    }
+
+    /// Waits until all members run `image` and are ready at cluster version `version`, and checks the writer's keys.
+    async fn expect_members(&self, image: &str, version: &str) -> Result<String> {
+        until(&format!("every member to run {image}"), 3 * LIMIT, POLL, async || {
             let images = self.pods("/spec/containers/0/image").await?;
             ensure!(images.iter().eq([image]), "members run {images:?}");
             Ok(())
         })
         .await?;
-        self.expect_version(hold.unwrap_or(CURRENT_VERSION)).await?;
+        self.expect_version(version).await?;
         self.cluster.nothing_lost().await?;
         Ok(String::new())
+    }
+
+    async fn expect_no_members(&self) -> Result<()> {
+        until("all members to stop", LIMIT, POLL, async || {
+            let pods = self.pods("/metadata/name").await?;
+            ensure!(pods.is_empty(), "{pods:?} still exist");
+            Ok(())
+        })
+        .await
     }
 
     async fn refuse_old_image(&self) -> Result<String> {
@@ -222,12 +281,18 @@ impl InstallSuite {
         self.kubectl(&["delete", "namespace", &self.cluster.args.namespace]).await.map(drop)
     }
 
-    async fn create_cluster(&self) -> Result<()> {
+    async fn create_cluster(&self, hold: Option<&str>) -> Result<()> {
         self.kubectl(&["create", "namespace", &self.cluster.args.namespace]).await?;
-        let manifest = self.cluster.args.manifest.display().to_string();
-        until("the CRD to be served", LIMIT, POLL, async || self.cluster.mine(&["apply", "-f", &manifest]).await)
-            .await?;
+        self.apply_manifest(hold).await?;
         self.cluster.ready(3).await.map(drop)
+    }
+
+    async fn apply_manifest(&self, hold: Option<&str>) -> Result<()> {
+        let mut manifest: Value = yaml_serde::from_str(&read(&self.cluster.args.manifest)?)?;
+        if let Some(hold) = hold {
+            manifest["spec"]["maxClusterVersion"] = hold.into();
+        }
+        until("the CRD to be served", LIMIT, POLL, async || self.cluster.apply(&manifest).await).await.map(drop)
     }
 
     async fn expect_operator(&self, image: &str) -> Result<()> {

@@ -26,6 +26,8 @@ use tokio::process::Command;
 pub const CURRENT_VERSION: &str = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
 /// The release from which a rolling upgrade is possible. Its cluster version is the floor of the current build.
 const PREVIOUS_VERSION: &str = "0.7";
+/// A cluster version below the floor, at which the previous release can be held.
+const OLD_VERSION: &str = "0.6";
 /// Part of the message that a member logs when it is too old for the cluster version.
 const TOO_OLD: &str = "has agreed on version";
 
