@@ -74,7 +74,8 @@ impl ClientSuite {
         tools::require_go()?;
         tools::apt(&[("openssl", "openssl")])?;
         let etcdctl = tools::etcdctl()?.parent().context("etcdctl has no directory")?.to_owned();
-        let first = [step("clients", "Python tools", python_tools)?, etcdctl];
+        let etcd = tools::etcd()?.parent().context("etcd has no directory")?.to_owned();
+        let first = [step("clients", "Python tools", python_tools)?, etcdctl, etcd];
         let inherited = std::env::var_os("PATH").unwrap_or_default();
         let search_path = std::env::join_paths(first.into_iter().chain(std::env::split_paths(&inherited)))?;
         Ok(ClientSuite { programs: programs.dir.clone(), search_path, apps: tempfile::tempdir()? })
