@@ -25,7 +25,7 @@ export const file_quorate_v1_transactions: GenFile = /*@__PURE__*/
  */
 export type Share = Message<"quorate.v1.Share"> & {
   /**
-   * The name in the coordinating cluster's setting `participant/<name>`. Since 0.4, an empty name means the coordinating
+   * The name in the coordinating cluster's setting `participant/<name>`. An empty name means the coordinating
    * cluster. Such a share is appended to any share that names that cluster.
    *
    * @generated from field: string participant = 1;
@@ -130,7 +130,7 @@ export type Transaction = Message<"quorate.v1.Transaction"> & {
 
   /**
    * The decision is to commit, whether or not the participants have applied it. The state PREPARED alone does not tell,
-   * because it is a decision only in two-phase commit. Members older than 0.4 never set this field.
+   * because it is a decision only in two-phase commit.
    *
    * @generated from field: bool commit_decided = 7;
    */
@@ -311,7 +311,7 @@ export type ParticipantResult = Message<"quorate.v1.ParticipantResult"> & {
 
   /**
    * A token for the header quorate-session: a read in the participant's cluster that sends it sees this transaction. Empty
-   * unless the transaction commits and that cluster has version 0.2 or later.
+   * unless the transaction commits.
    *
    * @generated from field: string session = 4;
    */
