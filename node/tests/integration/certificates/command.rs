@@ -54,7 +54,7 @@ fn the_command_finds_each_certificate_that_is_refused() {
     check("--offline --cacert 0.key", 2, "0.key: expected");
     check("--offline", 2, "nothing to check");
     std::fs::copy(dir.join("expired.crt"), dir.join("peer-ca.crt")).unwrap();
-    let example = ManualExample::new("operate/tls.md", "--peer-cacert peer-ca.crt");
+    let example = ManualExample::new("operate/tls.md", "check-certificates --peer-cacert");
     example.check(&output_of(&example, &bed));
     bed.members[2].kill();
     check("--peer-cacert renewed.crt", 1, &format!("unchecked  peer    {peer}"));
