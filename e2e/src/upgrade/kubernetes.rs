@@ -126,13 +126,7 @@ impl InstallSuite {
         self.upgrade_chart().await?;
         // A rolling update to this image would stop at the first member, which cannot work with the others.
         self.cluster.edit(json!({"image": self.args.release_image, "maxClusterVersion": PREVIOUS_VERSION})).await?;
-        let message = until("the reason UnsupportedVersion", LIMIT, POLL, async || {
-            let status = self.cluster.status().await?;
-            let mut all = status["conditions"].as_array().into_iter().flatten();
-            let found = all.find(|condition| condition["reason"] == "UnsupportedVersion");
-            found.map(|condition| text(condition, "/message")).with_context(|| conditions(&status))
-        })
-        .await?;
+        let message = self.await_reason("UnsupportedVersion").await?;
         self.cluster.nothing_lost().await?;
         ensure!(self.pods("/metadata/uid").await? == before, "the new operator restarted members");
         Ok(message)
@@ -150,13 +144,16 @@ impl InstallSuite {
         self.expect_members(&self.args.baseline_image, PREVIOUS_VERSION).await
     }
 
-    /// Deletes the resource but not its volumes, and applies a manifest that has neither an image nor a hold.
+    /// Deletes the resource but not its volumes, and applies a manifest that has neither an image nor the hold. The
+    /// operator must ask for the hold, and then start the members with their image instead of its own.
     async fn recreate_resource(&self) -> Result<String> {
         self.cluster.edit(json!({"storage": {"onClusterDelete": "Retain"}})).await?;
         self.cluster.ready(3).await?;
         self.cluster.mine(&["delete", "qcc", NAME]).await?;
         self.expect_no_members().await?;
         self.apply_manifest(None).await?;
+        self.await_reason("AdoptionAmbiguous").await?;
+        self.apply_manifest(Some(PREVIOUS_VERSION)).await?;
         self.expect_members(&self.args.baseline_image, PREVIOUS_VERSION).await
     }
 
@@ -225,6 +222,17 @@ impl InstallSuite {
         self.expect_version(version).await?;
         self.cluster.nothing_lost().await?;
         Ok(String::new())
+    }
+
+    /// Waits for a condition with this reason, and returns its message.
+    async fn await_reason(&self, reason: &str) -> Result<String> {
+        until(&format!("the reason {reason}"), LIMIT, POLL, async || {
+            let status = self.cluster.status().await?;
+            let mut all = status["conditions"].as_array().into_iter().flatten();
+            let found = all.find(|condition| condition["reason"] == reason);
+            found.map(|condition| text(condition, "/message")).with_context(|| conditions(&status))
+        })
+        .await
     }
 
     async fn expect_no_members(&self) -> Result<()> {
