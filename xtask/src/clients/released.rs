@@ -24,6 +24,13 @@ const RUST_TEST_DEPENDENCIES: &str = "bytes = '1'\nfutures = '0.3'\nhttp = '1'\n
      tokio = { version = '1', features = ['full'] }\n\
      tonic = '0.14'\ntower = { version = '0.5', features = ['util'] }\n";
 
+/// The release's tests that hold a member below the floor of the cluster version, which members now refuse.
+const TESTS_BELOW_FLOOR: [&str; 3] = [
+    "a_cache_reloads_if_the_history_changes_under_its_open_watch",
+    "only_shared_locks_and_semaphores_need_cluster_version_0_4",
+    "test_a_cache_reloads_if_the_history_changes_under_its_open_watch",
+];
+
 /// A check of the current library against the `clients` directory of a release.
 type ReleaseCheck = fn(&ClientSuite, &Path) -> Result<()>;
 
@@ -78,7 +85,8 @@ fn python_tests(suite: &ClientSuite, released: &Path) -> Result<()> {
         }
     }
     ensure!(!files.is_empty(), "every test file of the release uses private names");
-    cmd::run(suite.pytest_command("--rootdir").arg(released.join("python")).args(files))
+    let selection = format!("not ({})", TESTS_BELOW_FLOOR.join(" or "));
+    cmd::run(suite.pytest_command("--rootdir").arg(released.join("python")).args(["-k", &selection]).args(files))
 }
 
 fn rust_api(suite: &ClientSuite, released: &Path) -> Result<()> {
@@ -135,7 +143,8 @@ fn rust_tests(suite: &ClientSuite, released: &Path) -> Result<()> {
     // The tests embed the path of their package's temporary directory, and Cargo does not rebuild them when only that
     // path changes.
     cmd::run(cargo()?.args(["clean", "-q", "-p", "released"]))?;
-    cmd::run(cargo()?.args(["test", "-q"]).env("QUORATE_PROGRAMS", &suite.programs))
+    let skipped = TESTS_BELOW_FLOOR.map(|name| format!("--skip={name}"));
+    cmd::run(cargo()?.args(["test", "-q", "--"]).args(skipped).env("QUORATE_PROGRAMS", &suite.programs))
 }
 
 fn ensure_none_removed(released: &BTreeSet<String>, current: &BTreeSet<String>) -> Result<()> {
