@@ -7,7 +7,7 @@ mod tests;
 
 use bytes::{Bytes, BytesMut};
 use quorate_datadir::checkpoints::RunReader;
-use quorate_member::{SessionToken, fence_text, parse_fence, parse_request_id};
+use quorate_member::{SessionToken, fence_text, parse_fences, parse_request_id};
 
 use crate::config::{consistency, settings, synchronous};
 use crate::transport::{self, Frame};
@@ -40,8 +40,8 @@ pub fn carried(data: &[u8]) {
     if let Ok(token) = text.parse::<SessionToken>() {
         assert_eq!(token.to_string().parse(), Ok(token));
     }
-    if let Ok(fence) = parse_fence(text, 1) {
-        assert_eq!(parse_fence(&fence_text(&fence, 1), 1), Ok(fence));
+    for fence in parse_fences(text, 1).unwrap_or_default() {
+        assert_eq!(parse_fences(&fence_text(&fence, 1), 1), Ok(vec![fence]));
     }
     let _ = parse_request_id(text);
 }

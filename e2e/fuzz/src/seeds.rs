@@ -204,8 +204,15 @@ fn commands() -> Vec<Command> {
         }),
         Command::Guarded {
             guard: Guard {
-                fence: Some(Fence { lock_key: Bytes::from_static(b"lock/7"), token: 3 }),
+                fences: vec![Fence { lock_key: Bytes::from_static(b"lock/7"), token: 3 }],
                 request: Some(RequestId { session: 7, number: 1 }),
+            },
+            write: Box::new(Command::Put(Put { key: Bytes::from_static(b"key"), ..Put::default() })),
+        },
+        Command::Guarded {
+            guard: Guard {
+                fences: vec![Fence { lock_key: Bytes::from_static(b"lock/7"), token: 3 }; 2],
+                request: None,
             },
             write: Box::new(Command::Put(Put { key: Bytes::from_static(b"key"), ..Put::default() })),
         },

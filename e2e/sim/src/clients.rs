@@ -198,7 +198,7 @@ impl World {
         }
         if let Some(open) = self.calls.open.get_mut(&ticket) {
             open.is_repeatable = id.is_some();
-            open.command = Some(machine::guarded(command, Guard { request: id, fence: None }));
+            open.command = Some(machine::guarded(command, Guard { request: id, fences: Vec::new() }));
         }
         self.propose(ticket, target)
     }

@@ -184,7 +184,7 @@ impl World {
         let suffix = key.find('.').map_or("", |at| &key[at..]);
         let call = Call::Put { key: STOCK.to_owned(), value: format!("{token}{suffix} {number}.{writes}") };
         let request = locker.rng.chance(500).then_some(RequestId { session: locker.lease, number: writes });
-        let guard = Guard { fence: Some(Fence { lock_key: key.into(), token }), request };
+        let guard = Guard { fences: vec![Fence { lock_key: key.into(), token }], request };
         let command = machine::guarded(machine::command(&call), guard);
         self.locker_writes(number, target, call, command)
     }

@@ -127,4 +127,4 @@ pub use quota::StorageQuota;
 pub use read_batches::ReadBatches;
 pub use replication::{ReplicationDemand, ReplicationPolicy, ReplicationReport};
 pub use requests::{Request, Write, WriteState};
-pub use tokens::{SeenState, SessionToken, TokenError, check_founding, fence_text, parse_fence, parse_request_id};
+pub use tokens::{SeenState, SessionToken, TokenError, check_founding, fence_text, parse_fences, parse_request_id};

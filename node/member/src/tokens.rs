@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use quorate_raft::types::Index;
-use quorate_state::{Fence, Overview, RequestId};
+use quorate_state::{FENCES_MAX, Fence, Overview, RequestId};
 
 /// Characters that are special or invalid in a header. Bytes above 127 are always escaped.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%').add(b',').add(b';');
@@ -31,6 +31,8 @@ pub enum TokenError {
     NotRestoredYet { given: u64, own: u64 },
     #[error("{0}: invalid fence: send the fence from the lock response, in the form LOCK-KEY@INCARNATION.TOKEN")]
     NoFence(Malformed),
+    #[error("{0} fences are more than the limit of {FENCES_MAX}: nest fewer locks")]
+    TooManyFences(usize),
     #[error("{0}: invalid request ID: use a lease ID in hexadecimal, a dot, and a number of at least 1")]
     NoRequestId(Malformed),
 }
@@ -221,9 +223,18 @@ pub fn fence_text(fence: &Fence, incarnation: u64) -> String {
     format!("{key}@{incarnation}.{}", fence.token)
 }
 
+/// Parses one or more fences that are separated by commas.
+///
 /// # Errors
-/// Fails if the text is not a valid fence, or the fence belongs to another incarnation.
-pub fn parse_fence(text: &str, own_incarnation: u64) -> Result<Fence, TokenError> {
+/// Fails if there are too many fences, or if one is invalid or belongs to another incarnation.
+pub fn parse_fences(text: &str, own_incarnation: u64) -> Result<Vec<Fence>, TokenError> {
+    match text.split(',').count() {
+        ..=FENCES_MAX => text.split(',').map(|fence| parse_fence(fence.trim(), own_incarnation)).collect(),
+        count => Err(TokenError::TooManyFences(count)),
+    }
+}
+
+fn parse_fence(text: &str, own_incarnation: u64) -> Result<Fence, TokenError> {
     let read = || {
         // Search from the end, because the key can also contain `@`.
         let key_end = text.rfind('@').ok_or(text.len() + 1)?;
@@ -310,6 +321,18 @@ mod tests {
             let malformed = TokenError::NoSessionToken(CarriedText::malformed(text, column));
             assert_eq!(text.parse::<SessionToken>(), Err(malformed), "{text}");
         }
+    }
+
+    #[test]
+    fn a_list_of_fences_is_accepted_only_as_a_whole() {
+        let fence = |key: &'static str, token| Fence { lock_key: key.into(), token };
+        assert_eq!(parse_fences("a%2Cb/1@2.7, c/1@2.9", 2), Ok(vec![fence("a,b/1", 7), fence("c/1", 9)]));
+        assert!(matches!(parse_fences("a/1@1.7,c/1@2.9", 2), Err(TokenError::BeforeRestore { given: 1, own: 2 })));
+        for text in [",a/1@2.7", "a/1@2.7,", "a/1@2.7,,c/1@2.9"] {
+            assert!(matches!(parse_fences(text, 2), Err(TokenError::NoFence(_))), "{text}");
+        }
+        assert_eq!(parse_fences(&["a/1@2.7"; 16].join(","), 2).map(|fences| fences.len()), Ok(16));
+        assert_eq!(parse_fences(&["a/1@2.7"; 17].join(","), 2), Err(TokenError::TooManyFences(17)));
     }
 
     #[test]

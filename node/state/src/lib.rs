@@ -111,7 +111,7 @@ pub use model::command::Command;
 pub use model::command::pending_write::{PendingWrite, WriteDecision};
 pub use model::corruption::{AlarmOrigin, CorruptAlarm};
 pub use model::error::{AuthError, RestoreRefusal, StateError};
-pub use model::guard::{Fence, Guard, RequestId};
+pub use model::guard::{FENCES_MAX, Fence, Guard, RequestId};
 pub use model::history::RestoreStamp;
 pub use model::holder_limit::HolderLimit;
 pub use model::kv::validate::Limits;

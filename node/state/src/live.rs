@@ -190,7 +190,7 @@ impl StateTurn<'_> {
 fn is_bounded(command: &Command) -> bool {
     match command {
         Command::As { command, .. } => is_bounded(command),
-        Command::Guarded { guard, write } => guard.fence.is_none() && is_bounded(write),
+        Command::Guarded { guard, write } => guard.fences.is_empty() && is_bounded(write),
         Command::Txn(txn) => txn.is_bounded(),
         Command::Compact { .. } => true,
         _ => false,

@@ -56,7 +56,7 @@ impl Sites {
             return;
         }
         let number = self.acknowledged_count() + 1;
-        let guard = Guard { fence: None, request: Some(RequestId { session: SESSION, number }) };
+        let guard = Guard { fences: Vec::new(), request: Some(RequestId { session: SESSION, number }) };
         let write = Box::new(Put { key: written_key(number), ..Put::default() }.into());
         let target = self.client_target();
         self.send(target, vec![Command::Guarded { guard, write }], &Reaction::Acknowledge(number));

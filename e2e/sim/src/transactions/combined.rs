@@ -49,7 +49,7 @@ impl Federation {
         self.count("fenced transactions");
         self.fenced.fences.push(fence.clone());
         let begin = BeginTransaction { request_hash: self.fenced.fences.len() as u64, ..begin };
-        TransactionCommand::BeginFenced { begin, fence, incarnation: view.catalog().incarnation() }
+        TransactionCommand::BeginFenced { begin, fences: vec![fence], incarnation: view.catalog().incarnation() }
     }
 
     /// May return an ordinary `Txn` that moves money between two accounts of one cluster.
@@ -65,8 +65,8 @@ impl Federation {
             txn.compares.push(Compare { range: KeyRange::one(key.clone()), result: CompareResult::Equal, target });
             txn.success.push(TxnOp::Put(Put { key, value: (before + amount).to_string().into(), ..Put::default() }));
         }
-        let fence = holder(view).filter(|_| self.rng.chance(500));
-        Some(guarded(txn.into(), Guard { fence, request: None }))
+        let fences = Vec::from_iter(holder(view).filter(|_| self.rng.chance(500)));
+        Some(guarded(txn.into(), Guard { fences, request: None }))
     }
 
     pub(super) fn note_lost_fences(&mut self) {

@@ -3,7 +3,7 @@
 use crate::bench::{Bench, LEADER, OTHER, OWN, forwards, put};
 use quorate_member::{
     CallError, ForwardRefusal, MemberInput, MemberSettings, OwnSpace, PeerMessage, ReadLevel, SessionToken,
-    decode_proposal, parse_fence,
+    decode_proposal, parse_fences,
 };
 use quorate_raft::io::ReadMode;
 use quorate_raft::types::Token;
@@ -242,7 +242,7 @@ fn the_successor_of_a_full_leader_accepts_writes_before_it_has_heard_from_every_
 fn tokens_and_fences_are_invalid_after_a_restore() {
     let token = SessionToken { cluster_id: 1, incarnation: 1, index: 5 };
     let (before, after) = (token.index_in(1, 1), token.index_in(1, 2));
-    let fence = parse_fence("lock/1@1.7", 2);
+    let fence = parse_fences("lock/1@1.7", 2);
     assert!(before == Ok(5) && after.is_err() && fence.is_err(), "after a restore they stand for {after:?}, {fence:?}");
 }
 

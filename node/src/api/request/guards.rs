@@ -1,11 +1,12 @@
-//! Parses two headers of a write: the fence, which names a lock that must be held, and the request ID. The state
+//! Parses two headers of a write: the fences, which name the locks that must be held, and the request ID. The state
 //! machine checks both; see `quorate_state::guard`.
 
-use quorate_member::{fence_text, parse_fence, parse_request_id};
-use quorate_state::{Command, Fence, Guard};
+use quorate_member::{fence_text, parse_fences, parse_request_id};
+use quorate_state::{ClusterVersion, Command, Fence, Guard};
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
+use crate::api::request::details::ErrorDetails;
 use crate::api::request::headers::{self, FENCE, REQUEST_ID};
 use crate::api::request::{reads, status};
 use crate::engine::handle::Handle;
@@ -21,13 +22,32 @@ pub(crate) async fn guard(handle: &Handle, metadata: &MetadataMap) -> Result<Opt
     // that the token is valid for this cluster and its current incarnation.
     reads::confirm_seen(handle, metadata).await?;
     let own = handle.incarnation();
-    let fence = headers::text(metadata, FENCE)?.map(|text| parse_fence(text, own)).transpose();
+    let fences = headers::text(metadata, FENCE)?.map_or(Ok(Vec::new()), |text| parse_fences(text, own));
     let request = headers::text(metadata, REQUEST_ID)?.map(parse_request_id).transpose();
     let guard = Guard {
-        fence: fence.map_err(|why| status::invalid_header("fence", &why))?,
+        fences: fences.map_err(|why| status::invalid_header("fence", &why))?,
         request: request.map_err(|why| status::invalid_header(REQUEST_ID, &why))?,
     };
+    if guard.fences.len() > 1 && handle.overview().cluster_version() < ClusterVersion::V0_8 {
+        // Box this future, so that the future of an ordinary request stays small.
+        Box::pin(require_several_fences(handle)).await?;
+    }
     Ok(Some(guard).filter(|guard| *guard != Guard::default()))
+}
+
+/// Fails unless all members can apply a write with several fences. It checks the latest state, because this member may
+/// not have applied the new cluster version yet.
+async fn require_several_fences(handle: &Handle) -> Result<(), Status> {
+    let agreed = handle.linearizable_overview().await.map_err(status::of_call)?.cluster_version();
+    let needed = ClusterVersion::V0_8;
+    if agreed >= needed {
+        return Ok(());
+    }
+    let message = format!(
+        "{FENCE}: a write under nested locks needs cluster version {needed}, and the cluster has {agreed}: upgrade all \
+         members and remove any limit on the cluster version, or write under one lock"
+    );
+    Err(Status::failed_precondition(message).not_applied("UNSUPPORTED"))
 }
 
 /// Wraps the write in a command that checks its fence and request ID, if it has either.

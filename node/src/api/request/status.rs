@@ -180,9 +180,10 @@ pub(crate) fn already_executed(effect: WriteEffect) -> Status {
 /// The error for an unusable session token, fence or request ID in a header.
 pub(crate) fn invalid_header(header: &str, error: &TokenError) -> Status {
     let (code, reason) = match error {
-        TokenError::NoSessionToken(_) | TokenError::NoFence(_) | TokenError::NoRequestId(_) => {
-            (Code::InvalidArgument, "INVALID_ARGUMENT")
-        }
+        TokenError::NoSessionToken(_)
+        | TokenError::NoFence(_)
+        | TokenError::TooManyFences(_)
+        | TokenError::NoRequestId(_) => (Code::InvalidArgument, "INVALID_ARGUMENT"),
         TokenError::OtherCluster { .. } | TokenError::BeforeRestore { .. } | TokenError::Recreated => {
             (Code::FailedPrecondition, "RESTORED")
         }

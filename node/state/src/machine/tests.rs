@@ -236,7 +236,8 @@ fn abort_causes_are_stored_from_version_0_4_and_left_out_of_backups() {
     for (minor, is_stored) in [(3, false), (4, true)] {
         let mut cluster = TestCoordinator::new(minor);
         let fence = Fence { lock_key: "lock/1".into(), token: cluster.run(put("lock/1")).unwrap().revision() };
-        let fenced = TransactionCommand::BeginFenced { begin: begin(None), fence, incarnation: OLD.incarnation };
+        let fenced =
+            TransactionCommand::BeginFenced { begin: begin(None), fences: vec![fence], incarnation: OLD.incarnation };
         let (refused, late, imposed) =
             (cluster.start(fenced.clone()), cluster.start(fenced.clone()), cluster.start(fenced));
         cluster.run(DeleteRange { range: KeyRange::one("lock/1"), prev_kv: false }).unwrap();
@@ -259,7 +260,8 @@ fn abort_causes_are_stored_from_version_0_4_and_left_out_of_backups() {
 fn a_lock_fence_is_checked_when_the_transaction_starts_and_when_it_is_decided() {
     let mut cluster = TestCoordinator::new(2);
     let fence = Fence { lock_key: "lock/1".into(), token: cluster.run(put("lock/1")).unwrap().revision() };
-    let fenced = TransactionCommand::BeginFenced { begin: begin(None), fence, incarnation: OLD.incarnation };
+    let fenced =
+        TransactionCommand::BeginFenced { begin: begin(None), fences: vec![fence], incarnation: OLD.incarnation };
     let (early, late) = (cluster.start(fenced.clone()), cluster.start(fenced.clone()));
     assert_eq!(cluster.step(early, decide()).decision(), Some(true));
     cluster.run(DeleteRange { range: KeyRange::one("lock/1"), prev_kv: false }).unwrap();
@@ -309,7 +311,7 @@ fn retry_rules_change_only_with_the_cluster_version() {
         cluster.run(put("large")).unwrap();
         let txn =
             Txn { compares: vec![compare("large")], success: Vec::new(), failure: vec![TxnOp::Range(get("large"))] };
-        let guard = Guard { fence: None, request: Some(RequestId { session: 5, number: 1 }) };
+        let guard = Guard { fences: Vec::new(), request: Some(RequestId { session: 5, number: 1 }) };
         let write = Command::Guarded { guard, write: Box::new(txn.into()) };
         let [first, second, third] = [(); 3].map(|()| cluster.keep(&write));
         let gated = |new| if is_new { new } else { Err(StateError::RolledBack) };

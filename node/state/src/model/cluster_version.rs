@@ -106,6 +106,8 @@ pub(crate) enum Feature {
     LeaseOwners,
     /// A replica discards a time of completeness that was recorded while the clocks were ahead.
     CorrectedClocks,
+    /// A write or transaction can require more than one lock.
+    SeveralFences,
 }
 
 impl Feature {
@@ -132,6 +134,7 @@ impl Feature {
             | Feature::RecordedRestores => ClusterVersion::new(0, 4),
             Feature::FoundingIds | Feature::DeferredReads => ClusterVersion::new(0, 5),
             Feature::ParticipantLists | Feature::LeaseOwners | Feature::CorrectedClocks => ClusterVersion::new(0, 6),
+            Feature::SeveralFences => ClusterVersion::V0_8,
         }
     }
 }

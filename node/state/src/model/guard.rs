@@ -11,12 +11,16 @@ use bytes::{Bytes, BytesMut};
 use super::codec::{DecodeError, get_flags, put_flags};
 use super::error::StateError;
 use super::kv::KeyRange;
-use super::layout::{StoredField, layout};
+use super::layout::{StoredField, bounded, layout};
+
+/// The maximum number of fences of one write. Applying the write scans the wait queue of each lock.
+pub const FENCES_MAX: usize = 16;
 
 /// The preconditions of a write.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Guard {
-    pub fence: Option<Fence>,
+    /// The locks that must all be held.
+    pub fences: Vec<Fence>,
     pub request: Option<RequestId>,
 }
 
@@ -40,10 +44,7 @@ pub struct RequestId {
 
 impl Guard {
     pub(crate) fn validate(&self) -> Result<(), StateError> {
-        match &self.fence {
-            Some(fence) if fence.line().is_none() => Err(StateError::NotALockKey),
-            Some(_) | None => Ok(()),
-        }
+        if self.fences.iter().all(|fence| fence.line().is_some()) { Ok(()) } else { Err(StateError::NotALockKey) }
     }
 }
 
@@ -58,17 +59,32 @@ impl Fence {
 layout!(struct Fence { lock_key, token });
 layout!(struct RequestId { session, number });
 
+/// Decodes a list of two or more fences. A single fence has its own encoding, which all cluster versions can read.
+pub(crate) fn get_several_fences(input: &mut Bytes) -> Result<Vec<Fence>, DecodeError> {
+    let fences = bounded::get(input, "fences")?;
+    if (2..=FENCES_MAX).contains(&fences.len()) { Ok(fences) } else { Err(DecodeError::Invalid { field: "fences" }) }
+}
+
 /// One byte of flags says which of the fields follow.
 impl StoredField for Guard {
     fn put(&self, out: &mut BytesMut) {
-        let Guard { fence, request } = self;
-        put_flags(out, [fence.is_some(), request.is_some()]);
-        fence.iter().for_each(|fence| fence.put(out));
+        let Guard { fences, request } = self;
+        put_flags(out, [fences.len() == 1, request.is_some(), fences.len() > 1]);
+        match &fences[..] {
+            [] => {}
+            [fence] => fence.put(out),
+            several => bounded::put(several, out),
+        }
         request.iter().for_each(|request| request.put(out));
     }
     fn get_field(input: &mut Bytes, _: &'static str) -> Result<Guard, DecodeError> {
-        let [has_fence, has_request] = get_flags(input, "guard flags")?;
-        let fence = has_fence.then(|| Fence::get(input)).transpose()?;
-        Ok(Guard { fence, request: has_request.then(|| RequestId::get(input)).transpose()? })
+        let [has_one_fence, has_request, has_several_fences] = get_flags(input, "guard flags")?;
+        let fences = match (has_one_fence, has_several_fences) {
+            (false, false) => Vec::new(),
+            (true, false) => vec![Fence::get(input)?],
+            (false, true) => get_several_fences(input)?,
+            (true, true) => return Err(DecodeError::Invalid { field: "guard flags" }),
+        };
+        Ok(Guard { fences, request: has_request.then(|| RequestId::get(input)).transpose()? })
     }
 }

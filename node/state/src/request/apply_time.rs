@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::model::command::Command;
+use crate::model::guard::Fence;
 use crate::model::kv::{KeyRange, Put, Txn, TxnOp};
 use crate::model::transaction::TransactionCommand;
 use crate::rules::read::APPLIED_READ_KEYS_MAX;
@@ -134,8 +135,7 @@ impl View {
             Command::As { command, .. } => return self.write_weight(command),
             Command::Guarded { guard, write } => {
                 weight = self.write_weight(write);
-                let queue = guard.fence.as_ref().and_then(|fence| fence.line());
-                queue.iter().for_each(|queue| weight.add_range(self, queue, 1));
+                guard.fences.iter().filter_map(Fence::line).for_each(|queue| weight.add_range(self, &queue, 1));
             }
             Command::Put(put) => weight.add_put(self, put),
             Command::DeleteRange(delete) => weight.add_range(self, &delete.range, KEY_WEIGHT),
@@ -145,8 +145,8 @@ impl View {
             ) => {
                 weight.add_txn(self, txn, &mut { APPLIED_READ_KEYS_MAX });
             }
-            Command::Transaction(TransactionCommand::BeginFenced { fence, .. }) => {
-                fence.line().iter().for_each(|queue| weight.add_range(self, queue, 1));
+            Command::Transaction(TransactionCommand::BeginFenced { fences, .. }) => {
+                fences.iter().filter_map(Fence::line).for_each(|queue| weight.add_range(self, &queue, 1));
             }
             Command::LeaseRevoke { id } => {
                 let keys = self.leased_keys().of(*id).take(WEIGHT_IN_PROGRESS_MAX as usize / KEY_WEIGHT);
@@ -186,7 +186,7 @@ impl Command {
         }
         match self {
             Command::As { command, .. } => command.searches_store(),
-            Command::Guarded { guard, write } => guard.fence.is_some() || write.searches_store(),
+            Command::Guarded { guard, write } => !guard.fences.is_empty() || write.searches_store(),
             Command::DeleteRange(delete) => !delete.range.is_one(),
             Command::Txn(txn) => txn.scans() || keeps_values(txn),
             Command::LeaseRevoke { .. }

@@ -125,7 +125,7 @@ pub(crate) fn execute_guarded<S: Store>(
 }
 
 fn execute_fenced<S: Store>(state: &mut State<S>, guard: &Guard, write: &Command) -> Executed {
-    match guard.fence.as_ref().map_or(Ok(()), |fence| state.check_fence(fence)) {
+    match state.check_fences(&guard.fences) {
         Ok(()) => execute(state, write),
         Err(lost) => (Err(lost), Vec::new()),
     }

@@ -31,18 +31,27 @@ impl Catalog {
 }
 
 impl<S: Store> State<S> {
-    pub(crate) fn check_fence(&self, fence: &Fence) -> Result<(), StateError> {
-        self.check_fence_ignoring(fence, |_| false)
+    /// Checks that the locks of all fences are still held.
+    pub(crate) fn check_fences(&self, fences: &[Fence]) -> Result<(), StateError> {
+        if fences.len() > 1 {
+            self.require(Feature::SeveralFences)?;
+        }
+        self.check_fences_ignoring(fences, |_| false)
+    }
+
+    /// Like [`State::check_fences`], for the transaction that `is_own` identifies.
+    pub(crate) fn check_fences_ignoring(
+        &self,
+        fences: &[Fence],
+        is_own: impl Fn(TransactionId) -> bool,
+    ) -> Result<(), StateError> {
+        fences.iter().try_for_each(|fence| self.check_fence(fence, &is_own))
     }
 
     /// Checks that the lock in a fence is still held. The check fails if a prepared transaction deletes the lock key or
     /// an earlier contender's key. That transaction may already be committed, so the lock holder is unknown. The
     /// exception is the transaction that carries the fence, which may release its own lock; `is_own` identifies it.
-    pub(crate) fn check_fence_ignoring(
-        &self,
-        fence: &Fence,
-        is_own: impl Fn(TransactionId) -> bool,
-    ) -> Result<(), StateError> {
+    fn check_fence(&self, fence: &Fence, is_own: impl Fn(TransactionId) -> bool) -> Result<(), StateError> {
         let line = fence.line().ok_or(StateError::NotALockKey)?;
         let own = self.living(&fence.lock_key).filter(|kv| kv.create_revision() == fence.token);
         let own = own.filter(|_| !self.catalog.predates_restore(fence.token)).ok_or(StateError::LockLost)?;

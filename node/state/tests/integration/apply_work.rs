@@ -103,7 +103,7 @@ fn filled<S: Store>(version: ClusterVersion) -> Machine<S> {
 }
 
 fn with_request_id(txn: Txn) -> Command {
-    let guard = Guard { fence: None, request: Some(RequestId { session: 1, number: 1 }) };
+    let guard = Guard { fences: Vec::new(), request: Some(RequestId { session: 1, number: 1 }) };
     Command::Guarded { guard, write: Box::new(txn.into()) }
 }
 
@@ -186,8 +186,8 @@ fn many_range_compares_have_the_same_results_as_in_the_model() {
 fn only_writes_that_visit_many_keys_are_paced_and_charged() {
     let view = filled::<TreeStore>(ClusterVersion::new(0, 5)).view();
     let delete = |range| Command::DeleteRange(DeleteRange { range, prev_kv: true });
-    let fence = Some(Fence { lock_key: key(0), token: 2 });
-    let fenced = Command::Guarded { guard: Guard { fence, request: None }, write: Box::new(txn([put(0)]).into()) };
+    let fences = vec![Fence { lock_key: key(0), token: 2 }];
+    let fenced = Command::Guarded { guard: Guard { fences, request: None }, write: Box::new(txn([put(0)]).into()) };
     for command in [
         delete(KeyRange::prefix("k/")),
         Command::LeaseRevoke { id: 1 },

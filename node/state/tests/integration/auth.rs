@@ -124,7 +124,7 @@ fn credential_changes_invalidate_tokens_but_unrelated_changes_do_not() {
 #[test]
 fn revoking_a_permission_blocks_pending_writes_and_stored_responses() {
     let (mut machine, app) = secured();
-    let guard = Guard { fence: None, request: Some(RequestId { session: 1, number: 1 }) };
+    let guard = Guard { fences: Vec::new(), request: Some(RequestId { session: 1, number: 1 }) };
     let retried =
         Command::Guarded { guard, write: Box::new(put(&app).without_caller().clone()) }.on_behalf_of(app.clone());
     apply(&mut machine, retried.clone()).unwrap();

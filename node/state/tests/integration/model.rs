@@ -145,11 +145,12 @@ fn run(seed: u64) {
             _ => commands::command(&mut rng, model.revision),
         };
         if let Command::Guarded { guard, .. } = &mut command {
-            if let Some(fence) = &mut guard.fence
-                && let Some(kv) = machine.view().get(&fence.lock_key)
-                && !rng.one_in(4)
-            {
-                fence.token = kv.create_revision();
+            for fence in &mut guard.fences {
+                if let Some(kv) = machine.view().get(&fence.lock_key)
+                    && !rng.one_in(4)
+                {
+                    fence.token = kv.create_revision();
+                }
             }
             sent.push(command.clone());
         } else if rng.one_in(12) {

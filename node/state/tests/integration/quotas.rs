@@ -110,7 +110,7 @@ fn grant(id: i64) -> Command {
 }
 
 fn with_id(session: i64, write: impl Into<Command>) -> Command {
-    let guard = Guard { fence: None, request: Some(RequestId { session, number: 1 }) };
+    let guard = Guard { fences: Vec::new(), request: Some(RequestId { session, number: 1 }) };
     Command::Guarded { guard, write: Box::new(write.into()) }
 }
 

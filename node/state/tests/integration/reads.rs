@@ -272,10 +272,41 @@ fn a_prepared_deletion_in_the_lock_queue_blocks_fenced_writes_from_version_0_4()
         let fences = ["lock/1", "lock/2"].map(|key| lock(&mut cluster, key));
         cluster.prepare(id(1), share);
         let errors = fences.map(|fence| {
-            let (guard, write) = (Guard { fence: Some(fence), request: None }, Box::new(put("a", "new").into()));
+            let (guard, write) = (Guard { fences: vec![fence], request: None }, Box::new(put("a", "new").into()));
             cluster.apply(Command::Guarded { guard, write }).err()
         });
         assert_eq!(errors, expected);
+    }
+}
+
+#[test]
+fn a_transaction_under_nested_locks_commits_only_if_all_are_held_at_the_decision() {
+    let keys = ["outer/1", "middle/1", "inner/1"];
+    for lost in [None, Some(keys[0]), Some(keys[1]), Some(keys[2])] {
+        let mut cluster = Participant::new(ClusterVersion::V0_8);
+        let fences = keys.map(|key| lock(&mut cluster, key)).to_vec();
+        let begun =
+            cluster.transact(TransactionCommand::BeginFenced { begin: own_transaction(), fences, incarnation: 1 });
+        let TransactionAnswer::Begun { number } = begun else { panic!("{begun:?}") };
+        cluster.transact(TransactionCommand::step(1, number, CoordinatorStep::Prepare));
+        if let Some(key) = lost {
+            cluster.apply(deletes(key)).unwrap();
+        }
+        cluster.transact(TransactionCommand::step(1, number, CoordinatorStep::Decide { results: vec!["".into()] }));
+        let (record, _) = cluster.state.reader().overview().catalog().transaction(number).unwrap();
+        assert_eq!(record.decision(), Some(lost.is_none()), "{lost:?}");
+    }
+}
+
+/// A transaction whose only participant is its coordinator.
+fn own_transaction() -> BeginTransaction {
+    BeginTransaction {
+        client_id: None,
+        request_hash: 0,
+        now_ms: 0,
+        lock_wait_ms: 0,
+        protocol: Protocol::TwoPhase,
+        participants: vec![Enlisted { history: OWN, ..Enlisted::default() }],
     }
 }
 
@@ -284,15 +315,8 @@ fn a_fenced_transaction_commits_only_if_no_other_transaction_deletes_its_lock() 
     for deleter in [OWN, COORDINATOR] {
         let mut cluster = Participant::new(ClusterVersion::new(0, 4));
         let fence = lock(&mut cluster, "lock/1");
-        let begin = BeginTransaction {
-            client_id: None,
-            request_hash: 0,
-            now_ms: 0,
-            lock_wait_ms: 0,
-            protocol: Protocol::TwoPhase,
-            participants: vec![Enlisted { history: OWN, ..Enlisted::default() }],
-        };
-        let begun = cluster.transact(TransactionCommand::BeginFenced { begin, fence, incarnation: 1 });
+        let begin = own_transaction();
+        let begun = cluster.transact(TransactionCommand::BeginFenced { begin, fences: vec![fence], incarnation: 1 });
         let TransactionAnswer::Begun { number } = begun else { panic!("{begun:?}") };
         cluster.transact(TransactionCommand::step(1, number, CoordinatorStep::Prepare));
         cluster.prepare(TransactionId { coordinator: deleter, number }, deletes("lock/1"));

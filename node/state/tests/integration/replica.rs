@@ -207,9 +207,9 @@ fn a_switchover_preserves_fences_and_request_ids_and_restarts_lease_timers() {
     let mut old = TestSite::primary(2);
     let mut new = TestSite::replica_of(1, &old);
     let guarded = |number| {
-        let fence = Some(Fence { lock_key: "lock/7".into(), token: 2 });
+        let fences = vec![Fence { lock_key: "lock/7".into(), token: 2 }];
         Command::Guarded {
-            guard: Guard { fence, request: Some(RequestId { session: 7, number }) },
+            guard: Guard { fences, request: Some(RequestId { session: 7, number }) },
             write: Box::new(put("a", 0)),
         }
     };
@@ -411,7 +411,7 @@ fn a_failover_begins_a_new_incarnation_in_which_old_locks_are_lost() {
     assert!(incarnation > 1 && revision > lost.machine.revision() + 1_000_000);
     replica.must(failover(2));
     assert_eq!((replica.machine.catalog().incarnation(), replica.machine.revision()), (incarnation, revision));
-    let guard = Guard { fence: Some(Fence { lock_key: "lock/7".into(), token: 2 }), request: None };
+    let guard = Guard { fences: vec![Fence { lock_key: "lock/7".into(), token: 2 }], request: None };
     assert_eq!(replica.run(Command::Guarded { guard, write: Box::new(put("a", 0)) }), Err(StateError::LockLost));
 
     assert_eq!(lost.follow(&replica, None), refusal(NotEmpty));

@@ -57,7 +57,7 @@ fn a_restore_keeps_key_revisions_and_is_durable_and_idempotent() {
     assert_eq!((restored.create_revision(), restored.mod_revision(), restored.version()), (2, 4, 2));
     assert_eq!(target.view().catalog().settings("").collect::<Vec<_>>(), [("synchronous", "ALL")]);
 
-    let guard = Guard { fence: None, request: Some(RequestId { session: 7, number: 1 }) };
+    let guard = Guard { fences: Vec::new(), request: Some(RequestId { session: 7, number: 1 }) };
     let retried = Command::Guarded { guard, write: Box::new(put("c", 0)) };
     assert_eq!(apply(&mut target, retried), Err(StateError::SessionNotFound));
     let compact = Command::Compact { revision: target.revision() + 2 };
@@ -97,7 +97,7 @@ fn old_fences_are_rejected_after_an_overwriting_restore() {
     assert_eq!(target.view().get(b"own").unwrap().mod_revision(), 3);
     let outcomes = ["l/9", "l/5"].map(|key| {
         let fence = Fence { lock_key: key.into(), token: target.view().get(key.as_bytes()).unwrap().create_revision() };
-        let guard = Guard { fence: Some(fence), request: None };
+        let guard = Guard { fences: vec![fence], request: None };
         apply(&mut target, Command::Guarded { guard, write: Box::new(put("k", 0)) })
     });
     assert_eq!(outcomes, [Err(StateError::LockLost); 2]);

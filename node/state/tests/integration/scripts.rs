@@ -11,7 +11,7 @@
 //! commands for cross-cluster transactions are `tx begin PARTICIPANT …`,
 //! `tx step NUMBER prepare|decide|commit|finish|abort`, `tx commit|abort NUMBER`, `tx list` and `tx prepare NUMBER`,
 //! which takes the same indented lines as `txn`. The options `to=INCARNATION` (default 1) and `wait` can follow the
-//! number. `guard [fence=KEY@TOKEN] [request=SESSION.NUMBER] COMMAND` adds a fence or a request ID to a write.
+//! number. `guard [fence=KEY@TOKEN]... [request=SESSION.NUMBER] COMMAND` adds fences or a request ID to a write.
 //! `keep COMMAND…` stores a pending write, and `pending` lists the pending writes. `execute INDEX` and `drop INDEX`
 //! decide the pending write that the log entry at INDEX stored. `restore` reloads the whole state from a checkpoint.
 //! `nothing N` applies N entries without a command.
@@ -269,6 +269,11 @@ fn option<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
     words.iter().find_map(|word| word.strip_prefix(name))
 }
 
+fn fence(word: &str) -> Fence {
+    let (key, token) = word.rsplit_once('@').unwrap();
+    Fence { lock_key: text(key), token: number(token) }
+}
+
 fn range(word: &str) -> KeyRange {
     if word == "\"\"" {
         return KeyRange::default();
@@ -377,10 +382,7 @@ fn command(lines: &[&str]) -> Command {
             let is_guard = |word: &&&str| word.starts_with("fence=") || word.starts_with("request=");
             let rest = words[1..].iter().skip_while(is_guard).copied().collect::<Vec<_>>().join(" ");
             let guard = Guard {
-                fence: option(&words, "fence=").map(|fence| {
-                    let (key, token) = fence.rsplit_once('@').unwrap();
-                    Fence { lock_key: text(key), token: number(token) }
-                }),
+                fences: words.iter().filter_map(|word| word.strip_prefix("fence=")).map(fence).collect(),
                 request: option(&words, "request=").map(|id| {
                     let (session, number) = id.split_once('.').unwrap();
                     RequestId { session: self::number(session), number: number.parse().unwrap() }

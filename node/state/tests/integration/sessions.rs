@@ -19,7 +19,7 @@ impl Store {
 
     fn put(&mut self, session: i64, number: u64, value: &Bytes) -> Result<Response, StateError> {
         let put = Put { key: "key".into(), value: value.clone(), prev_kv: true, ..Put::default() };
-        let guard = Guard { fence: None, request: Some(RequestId { session, number }) };
+        let guard = Guard { fences: Vec::new(), request: Some(RequestId { session, number }) };
         self.apply(&Command::Guarded { guard, write: Box::new(put.into()) }).outcome
     }
 

@@ -271,7 +271,12 @@ fn samples() -> Vec<TransactionCommand> {
         TransactionCommand::Begin(BeginTransaction { client_id: None, ..begin.clone() }),
         TransactionCommand::BeginFenced {
             begin: begin.clone(),
-            fence: quorate_state::Fence { lock_key: "l/1".into(), token: 4 },
+            fences: vec![quorate_state::Fence { lock_key: "l/1".into(), token: 4 }],
+            incarnation: 2,
+        },
+        TransactionCommand::BeginFenced {
+            begin: begin.clone(),
+            fences: vec![quorate_state::Fence { lock_key: "l/1".into(), token: 4 }; 2],
             incarnation: 2,
         },
         TransactionCommand::Begin(begin),

@@ -68,12 +68,12 @@ fn fence(lock_key: &'static str) -> Fence {
 }
 
 fn with_request_id(session: i64, write: Command) -> Command {
-    let guard = Guard { fence: None, request: Some(RequestId { session, number: 1 }) };
+    let guard = Guard { fences: Vec::new(), request: Some(RequestId { session, number: 1 }) };
     Command::Guarded { guard, write: Box::new(write) }
 }
 
 fn fenced(lock_key: &'static str, write: Command) -> Command {
-    Command::Guarded { guard: Guard { fence: Some(fence(lock_key)), request: None }, write: Box::new(write) }
+    Command::Guarded { guard: Guard { fences: vec![fence(lock_key)], request: None }, write: Box::new(write) }
 }
 
 fn pending(write: Command) -> Command {
@@ -116,7 +116,7 @@ fn begin(lock_key: Option<&'static str>) -> Command {
     let begin =
         BeginTransaction { client_id: None, request_hash: 1, now_ms: 1, lock_wait_ms: 1, protocol, participants };
     Command::Transaction(match lock_key {
-        Some(key) => TransactionCommand::BeginFenced { begin, fence: fence(key), incarnation: 1 },
+        Some(key) => TransactionCommand::BeginFenced { begin, fences: vec![fence(key)], incarnation: 1 },
         None => TransactionCommand::Begin(begin),
     })
 }

@@ -36,7 +36,7 @@ fn attach(key: &'static str) -> Command {
 }
 
 fn request(number: u64, key: &'static str) -> Command {
-    let guard = Guard { fence: None, request: Some(RequestId { session: LEASE, number }) };
+    let guard = Guard { fences: Vec::new(), request: Some(RequestId { session: LEASE, number }) };
     Command::Guarded { guard, write: Box::new(Put { key: key.into(), ..Put::default() }.into()) }
 }
 

@@ -97,7 +97,7 @@ impl Call<TransactionsApi> {
             if client_id.is_some() { self.latest_overview().await? } else { self.current_overview().await? };
         let caller = self.authorize_shares(&shares).await?;
         let incarnation = overview.catalog().incarnation();
-        let fence = guards::guard(self.handle(), metadata).await?.and_then(|guard| guard.fence);
+        let fences = guards::guard(self.handle(), metadata).await?.unwrap_or_default().fences;
         // A retry of a transaction that has already begun gets its outcome, even if the participants are gone or new
         // transactions are refused.
         if let Some(client_id) = client_id
@@ -117,9 +117,10 @@ impl Call<TransactionsApi> {
         };
         let (protocol, participants) = (protocol(&merged)?, self.enlist(merged.shares, &caller).await?);
         let begin = BeginTransaction { client_id, request_hash, now_ms, lock_wait_ms, protocol, participants };
-        let command = match fence {
-            Some(fence) => TransactionCommand::BeginFenced { begin, fence, incarnation },
-            None => TransactionCommand::Begin(begin),
+        let command = if fences.is_empty() {
+            TransactionCommand::Begin(begin)
+        } else {
+            TransactionCommand::BeginFenced { begin, fences, incarnation }
         };
         let TransactionAnswer::Begun { number } = self.transact(command).await? else { return Err(status::mismatch()) };
         if self.handle().incarnation() != incarnation {

@@ -209,7 +209,7 @@ impl Command {
             Command::Txn(txn) => txn.is_brief(),
             // A write with a fence does not count as fast to apply, because checking the fence scans all waiters for
             // its lock.
-            Command::Guarded { guard, write } => guard.fence.is_none() && write.is_brief(),
+            Command::Guarded { guard, write } => guard.fences.is_empty() && write.is_brief(),
             Command::Compact { .. }
             | Command::BumpRevision { .. }
             | Command::Restore(_)

@@ -9,6 +9,7 @@ use quorate_commit::{
 
 use super::{BeginTransaction, TransactionCommand};
 use crate::model::codec::{DecodeError, Result, get_bytes, get_flags, get_u8, get_u64, put_bytes, put_flags, put_u64};
+use crate::model::guard::{Fence, get_several_fences};
 use crate::model::layout::{StoredField, bounded, layout};
 
 layout!(struct ClusterHistory { cluster, incarnation });
@@ -31,9 +32,24 @@ layout!(enum TransactionCommand {
     6 => TakeOver(message),
     7 => Promise { message, ballot },
     8 => Accept { message, ballot, commits },
-    9 => BeginFenced { begin, fence, incarnation },
     10 => StepAfterRestore { incarnation, number, step },
     11 => PrepareWithList { message, now_ms, began_ms, waits, share, acceptors as bounded, participants as bounded },
+} put |out| {
+    TransactionCommand::BeginFenced { begin, fences, incarnation } => {
+        out.put_u8(if fences.len() == 1 { 9 } else { 12 });
+        begin.put(out);
+        match &fences[..] {
+            [fence] => fence.put(out),
+            several => bounded::put(several, out),
+        }
+        incarnation.put(out);
+    },
+} get |input| {
+    tag @ (9 | 12) => TransactionCommand::BeginFenced {
+        begin: BeginTransaction::get(input)?,
+        fences: if tag == 9 { vec![Fence::get(input)?] } else { get_several_fences(input)? },
+        incarnation: get_u64(input, "incarnation")?,
+    },
 });
 layout!(enum CoordinatorStep {
     1 => Prepare,
@@ -111,6 +127,15 @@ pub(crate) fn write(put: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::new();
     put(&mut out);
     out.freeze()
+}
+
+/// Encodes the fences of an open transaction, one after the other.
+pub(crate) fn put_fences(out: &mut BytesMut, fences: &[Fence]) {
+    fences.iter().for_each(|fence| fence.put(out));
+}
+
+pub(crate) fn get_fences(input: &mut Bytes) -> Result<Vec<Fence>> {
+    std::iter::from_fn(|| (!input.is_empty()).then(|| Fence::get(input))).collect()
 }
 
 pub(crate) fn put_record(out: &mut BytesMut, record: &TransactionRecord, request_hash: u64) {

@@ -34,10 +34,11 @@ pub const PARTICIPANTS_MAX: usize = 64;
 pub enum TransactionCommand {
     /// Begins a transaction. Its number is derived from the index of this entry.
     Begin(BeginTransaction),
-    /// Begins a transaction that commits only if the lock in `fence` is still held when all participants have voted.
+    /// Begins a transaction that commits only if all locks in `fences` are still held when all participants have voted.
     BeginFenced {
         begin: BeginTransaction,
-        fence: Fence,
+        /// Not empty.
+        fences: Vec<Fence>,
         incarnation: u64,
     },
     /// Advances the record of a transaction in a cluster that has been restored. Such a cluster cannot use

@@ -83,14 +83,15 @@ impl<S> State<S> {
             ) => rights()?.txn(txn),
             Command::Guarded { guard, write } => {
                 let rights = rights()?;
-                guard.fence.iter().try_for_each(|fence| rights.key(KeyAccess::Read, &fence.lock_key))?;
+                guard.fences.iter().try_for_each(|fence| rights.key(KeyAccess::Read, &fence.lock_key))?;
                 guard.request.iter().try_for_each(|request| rights.use_session(request.session))?;
                 self.authorize(caller, write)
             }
             Command::LeaseGrant { .. } | Command::Transaction(TransactionCommand::Begin(_)) => rights().map(drop),
             Command::LeaseRevoke { id } => rights()?.revoke_lease(*id),
-            Command::Transaction(TransactionCommand::BeginFenced { fence, .. }) => {
-                rights()?.key(KeyAccess::Read, &fence.lock_key)
+            Command::Transaction(TransactionCommand::BeginFenced { fences, .. }) => {
+                let rights = rights()?;
+                fences.iter().try_for_each(|fence| rights.key(KeyAccess::Read, &fence.lock_key))
             }
             // These commands need no permission, because members propose them on their own and a revoked permission
             // must not block them. If an RPC also proposes such a command, the RPC's handler authorizes the caller

@@ -15,7 +15,7 @@ use crate::model::error::StateError;
 use crate::model::guard::Fence;
 use crate::model::layout::StoredField;
 use crate::model::quota::Resource;
-use crate::model::transaction::codec::{put_record, read, write};
+use crate::model::transaction::codec::{get_fences, put_fences, put_record, read, write};
 use crate::model::transaction::{BeginTransaction, made_ms};
 use crate::storage::catalog::Table;
 use crate::storage::catalog::tenants::HoldingKind;
@@ -44,7 +44,7 @@ impl<S: Store> State<S> {
         &mut self,
         caller: &Caller,
         begin: &BeginTransaction,
-        fence: Option<&Fence>,
+        fences: &[Fence],
     ) -> Result<u64, StateError> {
         self.require(Feature::Transactions)?;
         if let Some(id) = begin.client_id
@@ -52,7 +52,7 @@ impl<S: Store> State<S> {
         {
             return Ok(number);
         }
-        fence.map_or(Ok(()), |fence| self.check_fence(fence))?;
+        self.check_fences(fences)?;
         let record = TransactionRecord {
             state: TransactionState::Initiated,
             protocol: begin.protocol,
@@ -75,8 +75,12 @@ impl<S: Store> State<S> {
         }
         self.forget_old(begin.now_ms);
         self.insert_record(number, &record, value);
-        if let Some(fence) = fence {
-            self.set_entry(Table::Transactions, &table_key(FENCE, [number]), Some(fence.to_bytes()));
+        if !fences.is_empty() {
+            self.set_entry(
+                Table::Transactions,
+                &table_key(FENCE, [number]),
+                Some(write(|out| put_fences(out, fences))),
+            );
         }
         Ok(number)
     }
@@ -89,16 +93,16 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Turns a decision to commit into an abort if the lock in the transaction's fence is no longer held. The check is
-    /// sufficient because all of the transaction's keys are locked at this point. A later holder of the fence's lock
+    /// Turns a decision to commit into an abort if one of the transaction's locks is no longer held. The check is
+    /// sufficient because all of the transaction's keys are locked at this point. A later holder of such a lock
     /// therefore cannot access those keys before the transaction commits.
     fn fenced(&self, number: u64, step: &CoordinatorStep) -> CoordinatorStep {
         let is_own = |id: TransactionId| {
             id.number == number && self.catalog.prepared(id).is_some_and(|share| share.history == id.coordinator)
         };
         if matches!(step, CoordinatorStep::Decide { .. })
-            && let Some(fence) = self.catalog.get(Table::Transactions, &table_key(FENCE, [number]))
-            && let Err(lost) = self.check_fence_ignoring(&read(fence, Fence::get), is_own)
+            && let Some(fences) = self.catalog.get(Table::Transactions, &table_key(FENCE, [number]))
+            && let Err(lost) = self.check_fences_ignoring(&read(fences, get_fences), is_own)
         {
             let kind = if matches!(lost, StateError::KeyLocked(_)) { AbortKind::Conflict } else { AbortKind::LockLost };
             return CoordinatorStep::Abort { why: AbortReason::new(kind, lost.to_string()) };

@@ -27,10 +27,10 @@ impl<S: Store> State<S> {
                 Err(StateError::RestoredMeanwhile)
             }
             TransactionCommand::Begin(begin) => {
-                self.begin(caller, begin, None).map(|number| TransactionAnswer::Begun { number })
+                self.begin(caller, begin, &[]).map(|number| TransactionAnswer::Begun { number })
             }
-            TransactionCommand::BeginFenced { begin, fence, .. } => {
-                self.begin(caller, begin, Some(fence)).map(|number| TransactionAnswer::Begun { number })
+            TransactionCommand::BeginFenced { begin, fences, .. } => {
+                self.begin(caller, begin, fences).map(|number| TransactionAnswer::Begun { number })
             }
             TransactionCommand::Step { number, step } | TransactionCommand::StepAfterRestore { number, step, .. } => {
                 Ok(TransactionAnswer::Stepped(self.step(*number, step)))

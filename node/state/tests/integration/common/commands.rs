@@ -122,13 +122,13 @@ fn op(rng: &mut Rng, current: i64, depth: usize) -> TxnOp {
     }
 }
 
-/// Generates a write that may have a fence and a request ID. The lock keys and request IDs come from small sets, so
+/// Generates a write that may have fences and a request ID. The lock keys and request IDs come from small sets, so
 /// that different writes use the same values.
 fn guarded(rng: &mut Rng, current: i64) -> Command {
-    let fence = Fence { lock_key: key(rng), token: revision(rng, current) };
+    let count = *rng.pick(&[0, 0, 0, 0, 1, 1, 2, 3]);
+    let fences = (0..count).map(|_| Fence { lock_key: key(rng), token: revision(rng, current) }).collect();
     let request = RequestId { session: lease(rng), number: rng.below(6) };
-    let guard =
-        Guard { fence: Some(fence).filter(|_| rng.one_in(2)), request: Some(request).filter(|_| !rng.one_in(3)) };
+    let guard = Guard { fences, request: Some(request).filter(|_| !rng.one_in(3)) };
     let write = match rng.below(4) {
         0 | 1 => put(rng).into(),
         2 => delete(rng).into(),

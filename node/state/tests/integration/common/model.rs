@@ -110,7 +110,10 @@ impl Model {
     }
 
     fn fenced(&mut self, guard: &Guard, write: &Command) -> Answered {
-        let held = guard.fence.as_ref().map_or(Ok(()), |fence| self.check_fence(fence));
+        if guard.fences.len() > 1 && self.cluster_version < ClusterVersion::V0_8 {
+            return (Err(StateError::NotAllMembersCan), Vec::new());
+        }
+        let held = guard.fences.iter().try_for_each(|fence| self.check_fence(fence));
         if let Err(error) = held { (Err(error), Vec::new()) } else { self.whole(write) }
     }
 

@@ -25,7 +25,7 @@ pub(crate) const FORGOTTEN: u8 = 4;
 /// The earlier cluster identities that this cluster was restored from; see [`super::lineage`].
 pub(crate) const LINEAGE: u8 = 5;
 
-/// The lock fence of a transaction. It is stored until the transaction's votes have been counted.
+/// The lock fences of a transaction. They are stored until the transaction's votes have been counted.
 pub(crate) const FENCE: u8 = 6;
 
 /// The highest number among the transactions that were committed although one of their participants was abandoned.
