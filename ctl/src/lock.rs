@@ -28,10 +28,13 @@ const LEAVE_QUEUE: Duration = Duration::from_millis(300);
 const HELP: &str = "\
 Without a command, quoratectl prints the fence and waits for a signal.
 
-A command inherits the endpoints and credentials. It also gets QUORATE_FENCE, which fences the writes of quoratectl
-and of clients that are configured from the environment, and ETCD_LOCK_KEY and ETCD_LOCK_REV. quoratectl exits with the
-command's status. If the lock is lost, the command and its child processes get SIGTERM, then SIGKILL after two seconds,
-and the status is 3. Processes that the command leaves running are stopped in the same way before the lock is released.
+A command inherits the endpoints and credentials. It also gets ETCD_LOCK_KEY, ETCD_LOCK_REV, and QUORATE_FENCE, which
+fences the writes of quoratectl and of Quorate's client libraries. Under nested locks, a write needs all of them. To
+write without a fence, run a program with `env -u QUORATE_FENCE`.
+
+quoratectl exits with the command's status, or with 3 if the lock was lost. When it notices the loss, the command and its
+child processes get SIGTERM, then SIGKILL after two seconds. Processes that the command leaves running are stopped in the
+same way before the lock is released.
 
 With --try or --wait, a lock that stays busy fails with the reason LOCK_BUSY, and the error names the key that holds it.
 An unreachable cluster fails with another reason.";

@@ -75,15 +75,15 @@ impl ReadGuarantees {
 
 #[derive(Args, Clone, Debug)]
 pub struct FenceArg {
-    /// Write only while the lock with this fence is held. `lock` and `elect` set the environment variable for the
-    /// command that they run
+    /// Write only while the lock with this fence is held. Separate several fences with commas. `lock` and `elect`
+    /// set the environment variable for the command that they run, and its fences apply in addition to this flag
     #[arg(long, env = "QUORATE_FENCE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     fence: Option<String>,
 }
 
 impl FenceArg {
     pub fn apply(&self, client: &Client) -> Client {
-        self.fence.as_ref().map_or_else(|| client.clone(), |fence| client.with_fence(fence.trim()))
+        self.fence.as_ref().map_or_else(|| client.clone(), |fence| client.with_fence(fence))
     }
 }
 

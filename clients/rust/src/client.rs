@@ -10,6 +10,7 @@ use tonic::service::{Interceptor, InterceptorLayer};
 use tonic::{Response, Status};
 
 use crate::connection::UnaryCall;
+use crate::fence::{Fences, Fencing};
 use crate::idempotency::MarkerLeases;
 use crate::request_ids::RequestIds;
 use crate::retry::CallKind;
@@ -27,6 +28,9 @@ pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(99_999_999);
 
 /// A client of one cluster. Clones, including those made by the `with_` methods, share the connection and the session.
 ///
+/// In the [scope of a lock](crate::Lock::run) and under `quoratectl lock`, its writes carry the lock's fence. A clone
+/// that is made in a scope keeps that fence.
+///
 /// Calls are retried until their timeout. If the future of a write is dropped, the write may still be applied.
 #[derive(Clone, Debug)]
 pub struct Client {
@@ -37,7 +41,7 @@ pub struct Client {
     pub(crate) timeout: Duration,
     pub(crate) consistency: Option<Consistency>,
     pub(crate) replication: Replication,
-    pub(crate) fence: Option<String>,
+    pub(crate) fencing: Fencing,
     pub(crate) request_id: Option<String>,
     pub(crate) idempotency_key: Option<IdempotencyKey>,
 }
@@ -76,7 +80,7 @@ impl From<Connection> for Client {
             timeout: DEFAULT_TIMEOUT,
             consistency: None,
             replication: Replication::default(),
-            fence: None,
+            fencing: Fencing::from_env(),
             request_id: None,
             idempotency_key: None,
         }
@@ -90,11 +94,9 @@ impl Client {
     }
 
     /// Connects with the settings of [`ClientConfig::from_env`]. If `quoratectl lock` started this process, connects to
-    /// that command's cluster unless the process configures its own. If `QUORATE_FENCE` is set, all writes use it as
-    /// their lock fence.
+    /// that command's cluster unless the process configures its own.
     pub async fn from_env() -> Result<Client> {
-        let client = Client::connect(ClientConfig::inherited(crate::config::variable)).await?;
-        Ok(Client { fence: crate::config::variable("QUORATE_FENCE").map(|fence| fence.trim().to_owned()), ..client })
+        Client::connect(ClientConfig::inherited(crate::config::variable)).await
     }
 
     /// Returns the underlying connection, for use with generated gRPC stubs.
@@ -119,21 +121,24 @@ impl Client {
         Client { replication: replication.into(), ..self.clone() }
     }
 
-    /// Makes writes conditional on a lock that another process holds. See [`Lock::fence`](crate::Lock::fence).
+    /// Makes writes conditional on a lock that another process holds, in addition to the locks that already apply.
+    /// `fence` is the result of [`Lock::fence`](crate::Lock::fence), or several of them separated by commas.
     #[must_use]
     pub fn with_fence(&self, fence: impl Into<String>) -> Client {
-        Client { fence: Some(fence.into().trim().to_owned()), ..self.clone() }
+        let mut client = self.clone();
+        client.fencing.own.extend(&Fences::parse(&fence.into()));
+        client
     }
 
-    /// Makes writes independent of any lock.
+    /// Makes writes independent of any lock, also of the locks of the scopes in which the result is used later.
     #[must_use]
     pub fn without_fence(&self) -> Client {
-        Client { fence: None, ..self.clone() }
+        Client { fencing: Fencing::NONE, ..self.clone() }
     }
 
-    /// Makes one put, delete, `txn`, `execute` or update take effect at most once, across processes and restarts. Any
-    /// later write with the same idempotency key fails with [`Reason::AlreadyApplied`] until the
-    /// [retention](IdempotencyKey::retention) has passed.
+    /// Makes one put, delete, `txn`, `execute` or update take effect at most once, across processes and restarts. Until
+    /// the [retention](IdempotencyKey::retention) has passed, a repeated call fails with [`Reason::AlreadyApplied`], and
+    /// a call that writes other keys fails with [`Reason::InvalidArgument`].
     ///
     /// If a call writes nothing, for example because a condition is false, the idempotency key can be used again.
     #[must_use]
@@ -158,7 +163,7 @@ impl Client {
     /// caller's options.
     pub(crate) fn plain(&self) -> Client {
         let replication = Replication::default();
-        Client { consistency: None, replication, fence: None, request_id: None, idempotency_key: None, ..self.clone() }
+        Client { consistency: None, replication, request_id: None, idempotency_key: None, ..self.without_fence() }
     }
 
     /// Uses `id` instead of an automatic request ID, so that another process can retry the same write. `id` has the
@@ -214,11 +219,11 @@ impl Client {
         Instant::now() + self.timeout
     }
 
-    pub(crate) fn write_headers(&self) -> Result<MetadataMap> {
+    pub(crate) fn write_headers(&self, fences: &Fences) -> Result<MetadataMap> {
         let Replication { policy, timeout, on_timeout } = &self.replication;
         let on_timeout = on_timeout.map(|action| if action == OnTimeout::Report { "report" } else { "rollback" });
         headers([
-            (FENCE, self.fence.clone()),
+            (FENCE, fences.header()),
             ("quorate-ack", policy.clone()),
             ("quorate-ack-timeout", timeout.map(|timeout| format!("{}ms", timeout.as_millis()))),
             ("quorate-on-timeout", on_timeout.map(str::to_owned)),

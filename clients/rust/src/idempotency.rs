@@ -4,6 +4,9 @@
 //! transaction. The marker is an ordinary key, so it stays consistent with the write across a backup and restore. The
 //! marker is attached to a lease, which deletes it after the retention period.
 //!
+//! The marker's value identifies the keys that the operation writes, so that a repeat can be told from another
+//! operation that uses the same idempotency key. All libraries compute the same value.
+//!
 //! A table in the member would instead need its own expiry, permissions and backup format.
 //!
 //! A client grants one lease for up to 1,000 markers, so a marker normally outlives the retention
@@ -11,7 +14,7 @@
 //! after the commit. If the client stops in between, that marker stays until the key is used again
 //! or is deleted.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +22,7 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
-use quorate_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, TxnRequest, TxnResponse};
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
 use quorate_proto::quorate::v1 as pb;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
@@ -29,6 +32,8 @@ use crate::retry::timed_out;
 use crate::{Client, Error, KeyValue, Outcome, Reason, Result, Txn, Written, bytes};
 
 const DEFAULT_PREFIX: &str = "_idempotency/";
+/// The value of the marker of an update, whose keys can differ between its runs.
+const UPDATE_VALUE: Bytes = Bytes::from_static(b"update");
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
 /// The longest retention period. Even with the margin that [`Client::marker_lease`] adds, the lease TTL stays below the
@@ -51,11 +56,18 @@ pub struct IdempotencyKey {
     key: Bytes,
     prefix: Bytes,
     retention: Duration,
+    /// Set while an update uses the key.
+    pub(crate) is_for_update: bool,
 }
 
 impl IdempotencyKey {
     pub fn new(key: impl AsRef<[u8]>) -> IdempotencyKey {
-        IdempotencyKey { key: bytes(key), prefix: DEFAULT_PREFIX.into(), retention: DEFAULT_RETENTION }
+        IdempotencyKey {
+            key: bytes(key),
+            prefix: DEFAULT_PREFIX.into(),
+            retention: DEFAULT_RETENTION,
+            is_for_update: false,
+        }
     }
 
     /// Sets the minimum time for which the cluster remembers that the key was used. The default is 24 hours.
@@ -81,6 +93,42 @@ impl IdempotencyKey {
         }
         Ok([&self.prefix[..], &self.key[..]].concat().into())
     }
+
+    /// Returns the value of the marker for a call that runs these operations in these participants.
+    fn marker_value<'a>(&self, shares: impl IntoIterator<Item = (&'a str, &'a [RequestOp])>) -> Bytes {
+        if self.is_for_update {
+            return UPDATE_VALUE;
+        }
+        let mut written = BTreeSet::new();
+        for (participant, operations) in shares {
+            add_written_ranges(participant, operations, &mut written);
+        }
+        let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
+        for field in written.into_iter().flatten() {
+            digest.update(&(field.len() as u64).to_be_bytes());
+            digest.update(field);
+        }
+        format!("{:x}", Bytes::copy_from_slice(digest.finish().as_ref())).into()
+    }
+}
+
+/// Adds the participant, the key and the range end of each put and delete to `written`.
+fn add_written_ranges<'a>(participant: &'a str, operations: &'a [RequestOp], written: &mut BTreeSet<[&'a [u8]; 3]>) {
+    for request in operations.iter().filter_map(|operation| operation.request.as_ref()) {
+        match request {
+            Request::RequestPut(put) => {
+                written.insert([participant.as_bytes(), &put.key, &[]]);
+            }
+            Request::RequestDeleteRange(delete) => {
+                written.insert([participant.as_bytes(), &delete.key, &delete.range_end]);
+            }
+            Request::RequestTxn(nested) => {
+                add_written_ranges(participant, &nested.success, written);
+                add_written_ranges(participant, &nested.failure, written);
+            }
+            Request::RequestRange(_) => {}
+        }
+    }
 }
 
 impl<K: AsRef<[u8]>> From<K> for IdempotencyKey {
@@ -104,8 +152,9 @@ struct MarkerLease {
 }
 
 /// Builds a `Txn` that creates the marker key only if it does not exist yet.
-fn claim(marker: &Bytes, lease: i64) -> Txn {
-    let put = Request::RequestPut(PutRequest { key: marker.clone(), lease, ..PutRequest::default() });
+fn claim(marker: &Bytes, value: &Bytes, lease: i64) -> Txn {
+    let put =
+        Request::RequestPut(PutRequest { key: marker.clone(), value: value.clone(), lease, ..PutRequest::default() });
     Txn::new().compare(marker, CompareResult::Equal, TargetUnion::CreateRevision(0)).operation(put)
 }
 
@@ -118,20 +167,23 @@ impl Client {
                 "a Txn with an idempotency key must not write if a condition is false: move the write to a second Txn";
             return Err(Error::new(Reason::InvalidArgument, message));
         }
+        let value = key.marker_value([("", &txn.success[..])]);
         let result = self.with_marker_lease(key, |lease| {
-            let (mut txn, claim) = (txn.clone(), claim(&marker, lease));
+            let (mut txn, claim) = (txn.clone(), claim(&marker, &value, lease));
             txn.compare.extend(claim.conditions);
             txn.success.extend(claim.operations);
             txn.failure.extend(Txn::new().get(&marker).operations);
             self.send_txn(txn)
         });
         let mut written = match result.await {
-            Err(error) if error.succeeded() == Some(false) => return self.check_unused(key).await.and(Err(error)),
+            Err(error) if error.succeeded() == Some(false) => {
+                return self.check_unused(key, &value).await.and(Err(error));
+            }
             result => result.map_err(Error::under_caller_id)?,
         };
         match written.response.responses.pop().and_then(|op| op.response) {
             Some(Response::ResponseRange(found)) if !found.kvs.is_empty() => {
-                Err(self.already_applied(key, &found.kvs[0]).await)
+                Err(self.already_used(key, &value, &found.kvs[0]).await)
             }
             _ => Ok(written),
         }
@@ -158,9 +210,11 @@ impl Client {
         key: &IdempotencyKey,
         mut request: pb::ExecuteRequest,
     ) -> Result<pb::Transaction> {
+        let value =
+            key.marker_value(request.shares.iter().map(|share| (&share.participant[..], &share.operations[..])));
         // Keys with a lease cannot take part in a cross-cluster transaction, so the marker gets its lease after the
         // commit.
-        let claim = claim(&key.marker()?, 0);
+        let claim = claim(&key.marker()?, &value, 0);
         // An empty participant name means the coordinating cluster.
         request.shares.push(pb::Share {
             participant: String::new(),
@@ -175,30 +229,46 @@ impl Client {
             // After any abort, check whether the idempotency key was already used. The abort may have come from another
             // participant, for example because the earlier transaction with this idempotency key changed that
             // participant's keys.
-            Err(abort) if abort.reason() == Reason::Aborted => match self.check_unused(key).await {
+            Err(abort) if abort.reason() == Reason::Aborted => match self.check_unused(key, &value).await {
                 Ok(()) => Err(abort),
-                Err(used) if used.reason() == Reason::AlreadyApplied => Err(used),
+                Err(used) if matches!(used.reason(), Reason::AlreadyApplied | Reason::InvalidArgument) => Err(used),
                 Err(_) => Err(abort.with_outcome(Outcome::Unknown)),
             },
             Err(error) => Err(error.under_caller_id()),
         }
     }
 
-    /// Fails with [`Reason::AlreadyApplied`] if the key's marker exists.
-    pub(crate) async fn check_unused(&self, key: &IdempotencyKey) -> Result<()> {
+    /// Fails if the idempotency key of an update was already used.
+    pub(crate) async fn check_unused_by_update(&self, key: &IdempotencyKey) -> Result<()> {
+        self.check_unused(key, &UPDATE_VALUE).await
+    }
+
+    /// Fails if the key's marker exists. `value` is the one that the present call would give the marker.
+    async fn check_unused(&self, key: &IdempotencyKey, value: &Bytes) -> Result<()> {
         match self.plain().get(key.marker()?).await.map_err(Error::under_caller_id)? {
-            Some(marker) => Err(self.already_applied(key, &marker).await),
+            Some(marker) => Err(self.already_used(key, value, &marker).await),
             None => Ok(()),
         }
     }
 
-    async fn already_applied(&self, key: &IdempotencyKey, marker: &KeyValue) -> Error {
+    /// Returns the error for a call that found a marker, and would have given it `value`.
+    async fn already_used(&self, key: &IdempotencyKey, value: &Bytes, marker: &KeyValue) -> Error {
         // Attach the lease if it is missing. The process that committed the transaction may have stopped before it
         // could do so.
         if marker.lease == 0 {
             self.attach_lease(key).await;
         }
         let (name, revision) = (key.key.escape_ascii(), marker.create_revision);
+        // The markers of release 0.7 are empty, and do not show which keys were written.
+        if !marker.value.is_empty() && marker.value != value {
+            let problem = format!(
+                "the idempotency key \"{name}\" was used at revision {revision} for an operation on other keys"
+            );
+            return Error::new(
+                Reason::InvalidArgument,
+                format!("{problem}: give each operation its own idempotency key"),
+            );
+        }
         let message =
             format!("the operation with the idempotency key \"{name}\" was already applied at revision {revision}");
         Error::new(Reason::AlreadyApplied, message).with_outcome(Outcome::Applied).with_revision(revision)

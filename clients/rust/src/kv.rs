@@ -9,8 +9,10 @@ use quorate_proto::etcdserverpb::{
 };
 use tokio::time::Instant;
 use tonic::Response;
+use tonic::metadata::MetadataMap;
 
 use crate::client::{SESSION, headers, trailer};
+use crate::fence::Fences;
 use crate::retry::CallKind;
 use crate::session::ReadPosition;
 use crate::{Client, Consistency, Error, KeyValue, Outcome, Reason, Result, SessionToken, bytes, locked, request_ids};
@@ -151,8 +153,11 @@ impl Client {
     /// Sends a `Txn` without the client's idempotency key.
     pub(crate) async fn send_txn(&self, request: TxnRequest) -> Result<Written<TxnResponse>> {
         const PATH: &str = "/etcdserverpb.KV/Txn";
-        if contains(&request, is_write) || self.fence.is_some() {
+        if contains(&request, is_write) {
             return self.write(PATH, &request).await;
+        }
+        if !self.fencing.own.is_empty() {
+            return self.write_fenced(PATH, &request, &self.fencing.own).await;
         }
         let is_serializable = contains(&request, |op| matches!(op, Request::RequestRange(range) if range.serializable));
         self.read(PATH, &request, is_serializable).await.map(Written::from)
@@ -189,7 +194,31 @@ impl Client {
         Q: prost::Message,
         R: prost::Message + Default,
     {
-        let (deadline, mut headers) = (self.deadline(), self.write_headers()?);
+        self.write_fenced(path, request, &self.fencing.of_write()).await
+    }
+
+    async fn write_fenced<Q, R>(&self, path: &'static str, request: &Q, fences: &Fences) -> Result<Written<R>>
+    where
+        Q: prost::Message,
+        R: prost::Message + Default,
+    {
+        match self.write_with_request_id(path, request, self.write_headers(fences)?).await {
+            Err(error) if !fences.is_empty() => Err(self.explain_refusal(fences, error).await),
+            result => result,
+        }
+    }
+
+    async fn write_with_request_id<Q, R>(
+        &self,
+        path: &'static str,
+        request: &Q,
+        mut headers: MetadataMap,
+    ) -> Result<Written<R>>
+    where
+        Q: prost::Message,
+        R: prost::Message + Default,
+    {
+        let deadline = self.deadline();
         if self.request_id.is_some() {
             let result = self.call(CallKind::Deduplicated, path, request, &headers, deadline).await;
             return result.map(Written::from).map_err(Error::under_caller_id);

@@ -10,9 +10,10 @@
 //!
 //! # async fn example() -> quorate_client::Result<()> {
 //! let client = Client::connect(ClientConfig::from_secret("/var/run/secrets/orders")).await?;
-//! let lock = client.lock("orders/lock", Duration::from_secs(10)).await?;
-//! lock.put("orders/1", "paid").await?; // Fails if the lock has been lost.
-//! lock.release().await
+//! client.locked("orders/lock", Duration::from_secs(10), async |_| {
+//!     client.put("orders/1", "paid").await?; // Fails if the lock has been lost.
+//!     Ok(())
+//! }).await
 //! # }
 //! ```
 
@@ -21,11 +22,14 @@ mod client;
 mod config;
 mod connection;
 mod error;
+mod fence;
 mod idempotency;
 mod kv;
+mod leader_observer;
 mod lease;
 mod lock;
 mod lock_options;
+mod lock_queue;
 mod register;
 mod request_ids;
 mod retry;
@@ -44,8 +48,9 @@ pub use connection::{Connection, Isolation};
 pub use error::{Error, Outcome, Reason, Result};
 pub use idempotency::IdempotencyKey;
 pub use kv::{Keys, Written};
+pub use leader_observer::LeaderObserver;
 pub use lease::Lease;
-pub use lock::{LeaderObserver, Leadership, Lock};
+pub use lock::{Leadership, Lock};
 pub use lock_options::LockOptions;
 pub use quorate_proto as proto;
 pub use quorate_proto::mvccpb::{Event, KeyValue};

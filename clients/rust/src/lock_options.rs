@@ -7,6 +7,7 @@ use tonic::metadata::MetadataMap;
 use crate::client::{MAX_TIMEOUT, headers};
 use crate::{Error, Reason, Result};
 
+const DEFAULT_TTL: Duration = Duration::from_secs(10);
 /// The largest semaphore that members accept.
 const PERMITS_MAX: u32 = 1_000;
 
@@ -23,8 +24,9 @@ pub struct LockOptions {
 }
 
 impl LockOptions {
-    /// If this process stops, other processes can acquire the lock after `ttl`.
+    /// If this process stops, other processes can acquire the lock after `ttl`. Zero means 10 seconds.
     pub fn new(ttl: Duration) -> LockOptions {
+        let ttl = if ttl.is_zero() { DEFAULT_TTL } else { ttl };
         LockOptions { ttl, wait: None, permits: Some(1) }
     }
 

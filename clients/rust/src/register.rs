@@ -6,8 +6,9 @@ use quorate_proto::quorate::v1::{
 };
 use tonic::metadata::MetadataMap;
 
+use crate::fence::OPT_OUT;
 use crate::retry::CallKind;
-use crate::{Client, Result, bytes};
+use crate::{Client, Error, Reason, Result, bytes};
 
 impl Client {
     /// Returns `None` if the register was never written.
@@ -19,16 +20,23 @@ impl Client {
     }
 
     /// Registers have no request IDs, so an attempt with an unknown outcome is not retried.
-    /// The member rejects the write if this client has a fence or a replication policy.
+    /// The write is refused if a lock or a replication policy applies to this client, because registers support neither.
     pub async fn write_register(
         &self,
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<WriteRegisterResponse> {
+        let fences = self.fencing.of_write();
+        if !fences.is_empty() {
+            return Err(Error::new(
+                Reason::InvalidArgument,
+                format!("a lock cannot fence a register: write a key instead; {OPT_OUT}"),
+            ));
+        }
         let (path, request) =
             ("/quorate.v1.Register/Write", WriteRegisterRequest { key: bytes(key), value: bytes(value) });
         Ok(self
-            .call(CallKind::Unrepeatable, path, &request, &self.write_headers()?, self.deadline())
+            .call(CallKind::Unrepeatable, path, &request, &self.write_headers(&fences)?, self.deadline())
             .await?
             .into_inner())
     }

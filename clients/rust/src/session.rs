@@ -9,7 +9,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use quorate_proto::etcdserverpb::RangeResponse;
+use quorate_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use tonic::Response;
 use tonic::metadata::MetadataMap;
 
@@ -115,14 +115,25 @@ pub(crate) struct ReadPosition {
 
 impl ReadPosition {
     pub fn of(response: &Response<RangeResponse>) -> ReadPosition {
-        let header = response.get_ref().header.unwrap_or_default();
-        let token = SessionToken::of(response.metadata());
+        ReadPosition::from_parts(response.get_ref().header.unwrap_or_default(), response.metadata())
+    }
+
+    pub fn from_parts(header: ResponseHeader, trailers: &MetadataMap) -> ReadPosition {
+        let token = SessionToken::of(trailers);
         ReadPosition {
             // The token also distinguishes a cluster from its predecessor with the same ID.
             cluster: token.map_or(header.cluster_id, |token| token.cluster),
             incarnation: token.map(|token| token.incarnation),
             revision: header.revision,
         }
+    }
+
+    pub fn has_cluster_of(self, other: ReadPosition) -> bool {
+        self.cluster == other.cluster
+    }
+
+    pub fn has_incarnation_of(self, other: ReadPosition) -> bool {
+        self.incarnation == other.incarnation
     }
 
     /// Whether this position belongs to the same cluster incarnation as `other` and is not earlier than `other`.

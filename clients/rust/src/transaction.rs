@@ -94,12 +94,24 @@ impl Client {
         }
     }
 
-    pub(crate) async fn send_execute(&self, mut request: pb::ExecuteRequest) -> Result<pb::Transaction> {
+    pub(crate) async fn send_execute(&self, request: pb::ExecuteRequest) -> Result<pb::Transaction> {
+        let fences = self.fencing.of_write();
+        match self.execute_with_client_id(request, self.write_headers(&fences)?).await {
+            Err(error) => Err(self.explain_refusal(&fences, error).await),
+            committed => committed,
+        }
+    }
+
+    async fn execute_with_client_id(
+        &self,
+        mut request: pb::ExecuteRequest,
+        mut headers: MetadataMap,
+    ) -> Result<pb::Transaction> {
         let is_new = request.client_id.is_empty();
         if is_new {
             request.client_id = uuid::Uuid::now_v7().to_string();
         }
-        let (path, mut headers) = ("/quorate.v1.Transactions/Execute", self.write_headers()?);
+        let path = "/quorate.v1.Transactions/Execute";
         headers.insert("allow-committing", MetadataValue::from_static("true"));
         let response = self.call(CallKind::Idempotent, path, &request, &headers, self.deadline()).await;
         let response = response.map_err(|error| if is_new { error } else { error.under_caller_id() });

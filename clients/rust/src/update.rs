@@ -12,8 +12,10 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_proto::quorate::v1::abort_cause::Kind;
 use tokio::time::{Instant, sleep};
 
@@ -62,6 +64,8 @@ struct Footprint {
     reads: BTreeMap<Bytes, Option<KeyValue>>,
     /// The buffered writes. A value of `None` deletes the key.
     writes: BTreeMap<Bytes, Option<Bytes>>,
+    /// The leases of the keys that the attempt puts without having read them. A key without a lease has 0.
+    unread_leases: BTreeMap<Bytes, i64>,
     /// The names and parameters of SQL statements.
     calls: Vec<(String, String)>,
 }
@@ -129,7 +133,7 @@ impl Update {
         self.0.get(LOCAL, bytes(key)).await
     }
 
-    /// Buffers a put. Like [`Client::put`], the put detaches the key from any lease.
+    /// Buffers a put. Unlike with [`Client::put`], the key keeps its lease.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         self.0.footprint(LOCAL).writes.insert(bytes(key), Some(bytes(value)));
     }
@@ -168,9 +172,31 @@ impl Footprint {
         })
     }
 
+    fn has_lease(&self, key: &Bytes) -> bool {
+        let read = self.reads.get(key).and_then(|read| Some(read.as_ref()?.lease));
+        read.or_else(|| self.unread_leases.get(key).copied()).is_some_and(|lease| lease != 0)
+    }
+
+    fn unread_puts(&self) -> Vec<Bytes> {
+        let puts = self.writes.iter().filter(|(key, value)| value.is_some() && !self.reads.contains_key(*key));
+        puts.map(|(key, _)| key.clone()).collect()
+    }
+
     fn commit(&self) -> Txn {
-        let txn = self.writes.iter().fold(self.conditions(), |txn, (key, value)| match value {
-            Some(value) => txn.put(key, value),
+        // Compare only the lease of a key that was not read, so that a new value is not a conflict.
+        let txn = self.unread_leases.iter().fold(self.conditions(), |txn, (key, lease)| {
+            txn.compare(key, CompareResult::Equal, TargetUnion::Lease(*lease))
+        });
+        let txn = self.writes.iter().fold(txn, |txn, (key, value)| match value {
+            Some(value) => {
+                let put = PutRequest {
+                    key: key.clone(),
+                    value: value.clone(),
+                    ignore_lease: self.has_lease(key),
+                    ..PutRequest::default()
+                };
+                txn.operation(Request::RequestPut(put))
+            }
             None => txn.delete(key),
         });
         self.calls.iter().fold(txn, |txn, (statement, parameters)| txn.call(statement, parameters))
@@ -179,8 +205,11 @@ impl Footprint {
 
 impl Attempt {
     async fn begin(client: &Client, scope: Scope) -> Result<Attempt> {
-        let attempt =
-            Attempt { client: client.clone(), scope, participants: BTreeMap::new(), read_count: 0, failed_read: None };
+        let mut client = client.clone();
+        if let Some(key) = &mut client.idempotency_key {
+            key.is_for_update = true;
+        }
+        let attempt = Attempt { client, scope, participants: BTreeMap::new(), read_count: 0, failed_read: None };
         attempt.check_idempotency_key().await?;
         Ok(attempt)
     }
@@ -189,7 +218,7 @@ impl Attempt {
     /// its own earlier run. For example, it could report that the item it has just sold is out of stock.
     async fn check_idempotency_key(&self) -> Result<()> {
         match &self.client.idempotency_key {
-            Some(key) => self.client.check_unused(key).await,
+            Some(key) => self.client.check_unused_by_update(key).await,
             None => Ok(()),
         }
     }
@@ -247,11 +276,11 @@ impl Attempt {
 
     /// Commits the attempt's writes, or validates its reads if there is nothing to commit. Returns `Continue` with the
     /// conflict if the update must run again.
-    async fn finish<T, E: From<Error>>(self, result: Result<T, E>) -> ControlFlow<Result<T, E>, Error> {
+    async fn finish<T, E: From<Error>>(mut self, result: Result<T, E>) -> ControlFlow<Result<T, E>, Error> {
         let has_writes = self.participants.values().any(|one| !one.writes.is_empty() || !one.calls.is_empty());
         let ending = match self.failed_read.clone() {
             Some(error) => Err(error),
-            None if result.is_ok() && has_writes => self.send(&self.client, Footprint::commit).await,
+            None if result.is_ok() && has_writes => self.commit().await,
             None => self.validate().await,
         };
         match ending {
@@ -260,6 +289,33 @@ impl Attempt {
             Err(error) if error.reason() == Reason::AlreadyApplied => ControlFlow::Break(Err(error.into())),
             Err(error) => ControlFlow::Break(result.and(Err(error.into()))),
         }
+    }
+
+    /// Commits the attempt. The commit first assumes that the keys which it puts without having read them have no lease,
+    /// because that is usual and saves a read. If the commit is refused, it reads their leases and tries once more.
+    async fn commit(&mut self) -> Result<()> {
+        let unread = match self.scope {
+            Scope::OneCluster { .. } => self.footprint(LOCAL).unread_puts(),
+            // A cross-cluster transaction refuses keys that have a lease.
+            Scope::AcrossClusters => return self.send(&self.client, Footprint::commit).await,
+        };
+        self.footprint(LOCAL).unread_leases = without_leases(&unread);
+        let refusal = match self.send(&self.client, Footprint::commit).await {
+            Err(error) if self.may_repeat_after(&error) => error,
+            result => return result,
+        };
+        let leases = readable_leases(&self.client.plain(), &unread).await.map_err(|error| self.read_failure(error))?;
+        if leases == self.footprint(LOCAL).unread_leases {
+            return Err(refusal);
+        }
+        self.footprint(LOCAL).unread_leases = leases;
+        self.send(&self.client, Footprint::commit).await
+    }
+
+    /// Whether a commit may have failed on the comparison of a lease, and can be sent again without being applied twice.
+    fn may_repeat_after(&self, error: &Error) -> bool {
+        let is_repeatable = error.outcome() == Outcome::NotApplied || self.client.idempotency_key.is_some();
+        is_repeatable && matches!(error.reason(), Reason::Conflict | Reason::PermissionDenied)
     }
 
     /// Checks that the values read by this attempt were consistent with each other. This is for an attempt that commits
@@ -288,6 +344,40 @@ impl Attempt {
         };
         if succeeded { Ok(()) } else { Err(Error::new(Reason::Conflict, "a key changed after it was read")) }
     }
+}
+
+fn without_leases(keys: &[Bytes]) -> BTreeMap<Bytes, i64> {
+    keys.iter().map(|key| (key.clone(), 0)).collect()
+}
+
+/// Returns the leases of those keys that the user may read.
+async fn readable_leases(client: &Client, keys: &[Bytes]) -> Result<BTreeMap<Bytes, i64>> {
+    match read_leases(client, keys).await {
+        Err(error) if error.reason() == Reason::PermissionDenied => {}
+        result => return result,
+    }
+    let mut leases = BTreeMap::new();
+    for key in keys.chunks(1) {
+        match read_leases(client, key).await {
+            Err(error) if error.reason() == Reason::PermissionDenied => {}
+            result => leases.extend(result?),
+        }
+    }
+    Ok(leases)
+}
+
+/// Returns the lease of each key, or 0 if the key has none or does not exist.
+async fn read_leases(client: &Client, keys: &[Bytes]) -> Result<BTreeMap<Bytes, i64>> {
+    let mut leases = without_leases(keys);
+    if !keys.is_empty() {
+        let read = client.txn(keys.iter().fold(Txn::new(), Txn::get)).await?;
+        for response in read.response.responses {
+            if let Some(Response::ResponseRange(range)) = response.response {
+                leases.extend(range.kvs.into_iter().map(|kv| (kv.key, kv.lease)));
+            }
+        }
+    }
+    Ok(leases)
 }
 
 /// Whether the attempt certainly had no effect, and another attempt may succeed.

@@ -38,7 +38,7 @@ const FINISH_WITHIN: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(25);
 
 pub(super) async fn supervise(mut command: Command, lock: &Lock, signals: &mut CaughtSignals) -> Result<ExitCode> {
-    command.env("QUORATE_FENCE", lock.fence()).env("ETCD_LOCK_REV", lock.token().to_string());
+    command.env("QUORATE_FENCE", lock.all_fences()).env("ETCD_LOCK_REV", lock.token().to_string());
     command.env("ETCD_LOCK_KEY", OsStr::from_bytes(lock.key()));
     signals.catch_all()?;
     let mut running = RunningCommand::spawn(command)?;
@@ -76,6 +76,8 @@ pub(super) async fn supervise(mut command: Command, lock: &Lock, signals: &mut C
         }
         sleep(POLL).await;
     }
+    // The command can exit before the loss of the lock is noticed.
+    lock.check_not_lost().await?;
     Ok(code.into())
 }
 

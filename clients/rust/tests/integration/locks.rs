@@ -181,6 +181,8 @@ async fn a_child_process_inherits_the_fence_and_the_endpoints() {
     if std::env::var_os("QUORATE_FENCE").is_some() {
         let client = Client::from_env().await.unwrap().with_timeout(LONG);
         assert_fails(client.put("k", "").await, Reason::LockLost, Outcome::NotApplied);
+        let configured = connect([std::env::var("ETCDCTL_ENDPOINTS").unwrap()]).await;
+        assert_fails(configured.put("k", "").await, Reason::LockLost, Outcome::NotApplied);
         client.without_fence().put("child", "").await.unwrap();
         return;
     }

@@ -6,6 +6,7 @@ mod caches;
 mod connecting;
 mod fixture;
 mod isolation;
+mod lock_scopes;
 mod locks;
 mod reads;
 mod scenarios;

@@ -4,8 +4,8 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use quorate_client::proto::etcdserverpb::LeaseTimeToLiveRequest;
 use quorate_client::proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_client::proto::etcdserverpb::{LeaseTimeToLiveRequest, PutRequest};
 use quorate_client::{Error, IdempotencyKey, Keys, Outcome, Reason, Transaction, Txn};
 
 use crate::writes::revoke_all_leases;
@@ -95,5 +95,58 @@ async fn concurrent_calls_with_one_idempotency_key_apply_once_and_leave_an_expir
         let request = LeaseTimeToLiveRequest { id: marker.lease, keys: false };
         let lease = LeaseClient::new(client.connection()).lease_time_to_live(request).await.unwrap().into_inner();
         assert!(lease.ttl.unsigned_abs() > retention.as_secs(), "{lease:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_idempotency_key_is_refused_for_other_keys_but_an_update_may_vary_its_keys() {
+    let (cluster, client) = single().await;
+    configure(&cluster, "participant/own", &cluster.endpoints()[0]).await;
+    let once = |key: &str| client.with_idempotency_key(key);
+    let update = async |idempotency_key, key| {
+        once(idempotency_key)
+            .update(async |tx| {
+                tx.put(key, "");
+                Ok::<_, Error>(())
+            })
+            .await
+    };
+    let execute = async |key| once("execute").execute(Transaction::new().on("own", Txn::new().put(key, ""))).await;
+
+    once("put").put("orders/1", "paid").await.unwrap();
+    assert_fails(once("put").put("orders/1", "later").await, Reason::AlreadyApplied, Outcome::Applied);
+    assert_fails(once("put").put("other", "").await, Reason::InvalidArgument, Outcome::NotApplied);
+    assert_fails(update("put", "other").await, Reason::InvalidArgument, Outcome::NotApplied);
+
+    execute("orders/2").await.unwrap();
+    assert_fails(execute("orders/2").await, Reason::AlreadyApplied, Outcome::Applied);
+    assert_fails(execute("other").await, Reason::InvalidArgument, Outcome::NotApplied);
+
+    update("update", "orders/3").await.unwrap();
+    assert_fails(update("update", "other").await, Reason::AlreadyApplied, Outcome::Applied);
+
+    client.put("_idempotency/written-by-0.7", "").await.unwrap();
+    assert_fails(once("written-by-0.7").put("other", "").await, Reason::AlreadyApplied, Outcome::Applied);
+    assert_eq!(version(&client, "other").await, 0);
+}
+
+#[tokio::test]
+async fn an_update_keeps_the_leases_of_the_keys_that_it_puts() {
+    let (_cluster, client) = single().await;
+    let lease = client.lease(Duration::from_secs(600)).await.unwrap();
+    for key in ["read", "unread"] {
+        client.put_with(PutRequest { key: key.into(), lease: lease.id(), ..PutRequest::default() }).await.unwrap();
+    }
+    let update = client.update(async |tx| {
+        tx.get("read").await?;
+        for key in ["read", "unread", "new"] {
+            tx.put(key, "updated");
+        }
+        Ok::<_, Error>(())
+    });
+    update.await.unwrap();
+    for (key, lease) in [("read", lease.id()), ("unread", lease.id()), ("new", 0)] {
+        let kv = client.get(key).await.unwrap().unwrap();
+        assert_eq!((&kv.value[..], kv.lease), (&b"updated"[..], lease), "{key}");
     }
 }

@@ -37,6 +37,44 @@ fn a_lock_is_released_regardless_of_how_its_command_exits() {
 }
 
 #[test]
+fn every_write_of_a_command_needs_all_enclosing_locks() {
+    let steps = [
+        ("quoratectl lock a -- quoratectl lock b -- quoratectl put k held", 0, "OK\n"),
+        // The first fence names the key of a lock that was released.
+        (
+            "export QUORATE_FENCE=$(quoratectl lock a printenv QUORATE_FENCE); quoratectl lock b -- quoratectl put k stale",
+            1,
+            "the lock is lost",
+        ),
+        (
+            "export QUORATE_FENCE=$(quoratectl lock a printenv QUORATE_FENCE); quoratectl undo k --to-revision 1 --yes",
+            1,
+            "the lock is lost",
+        ),
+        ("quoratectl get k --print-value-only", 0, "held\n"),
+        ("quoratectl lock a -- quoratectl register put r v", 1, "a lock cannot fence a register"),
+        ("quoratectl lock a -- env -u QUORATE_FENCE quoratectl register put r v", 0, "OK"),
+    ];
+    check(&Testbed::start(1, &[]), &steps);
+}
+
+#[test]
+fn a_command_that_ends_with_its_lock_lost_does_not_succeed() {
+    // The command suspends quoratectl, so that it exits before quoratectl can notice the loss.
+    let script = "quoratectl lock l -- sh -c 'kill -STOP $PPID; quoratectl del $ETCD_LOCK_KEY; kill -CONT $PPID'";
+    check(&Testbed::start(1, &[]), &[(script, 3, "was lost")]);
+}
+
+#[test]
+fn nested_locks_refuse_writes_until_all_members_can_check_them() {
+    let steps = [
+        ("quoratectl lock a -- quoratectl lock b -- quoratectl put k v", 1, "needs cluster version 0.8"),
+        ("quoratectl lock a -- quoratectl put k v", 0, "OK\n"),
+    ];
+    check(&Testbed::start(1, &["--max-cluster-version=0.7"]), &steps);
+}
+
+#[test]
 fn a_command_and_its_children_stop_when_the_lock_is_lost() {
     // `cat` exits only after every process that writes to the pipe has exited, so a surviving child process would block
     // the script.
