@@ -5,6 +5,7 @@ mod connections;
 mod crashes;
 mod manual;
 mod protocol;
+mod recipes;
 mod security;
 mod shop;
 mod statements;

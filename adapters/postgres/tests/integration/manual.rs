@@ -7,11 +7,19 @@ use quorate_testbed::{ManualExample, program};
 
 use crate::shop::Shop;
 
-fn shell(shop: &Shop, script: &str) -> Result<String, String> {
+/// Runs a script in the cluster's directory, with `quoratectl` and `psql` connected to the shop.
+pub fn shell(shop: &Shop, script: &str) -> Result<String, String> {
     let programs = program("quoratectl").with_file_name("");
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
-    let variables = [("PATH", path), ("ETCDCTL_ENDPOINTS", shop.cluster.endpoints().join(","))];
-    output(Command::new("bash").args(["-ec", script]).env_clear().envs(variables))
+    let variables = [
+        ("PATH", path),
+        ("ETCDCTL_ENDPOINTS", shop.cluster.endpoints().join(",")),
+        ("PGHOST", "127.0.0.1".to_owned()),
+        ("PGPORT", shop.postgres.port.to_string()),
+        ("PGUSER", "shop".to_owned()),
+        ("PGDATABASE", "postgres".to_owned()),
+    ];
+    output(Command::new("bash").args(["-ec", script]).current_dir(shop.cluster.dir()).env_clear().envs(variables))
 }
 
 /// Checks the sample output in a shop without sales, and then reverts the changes.

@@ -136,6 +136,7 @@ pub const TABLE: &[Scenario] = &[
     more("users_survive_mishaps_with_their_secrets", |c| Box::pin(users::secret_mishaps(c))),
     blind(more("users_converge_after_drift_and_outages", |c| Box::pin(users::convergence(c)))),
     by_plugin(more("users_run_transactions_across_clusters", |c| Box::pin(users::transactions(c)))),
+    by_plugin(more("deployment_under_elect_has_one_active_pod", |c| Box::pin(users::elected::run(c)))),
     by_plugin(more("user_is_measured_limited_and_revoked", |c| Box::pin(users::accounting::run(c)))),
     by_plugin(more("replica_switches_over_ten_times_under_load", |c| Box::pin(replicas::switchovers(c)))),
     by_plugin(more("replica_fails_over_and_the_old_primary_rejoins", |c| Box::pin(replicas::failover(c)))),

@@ -1,6 +1,7 @@
 //! Scenarios that test ConsistentUser resources and `spec.authentication`.
 
 pub mod accounting;
+pub mod elected;
 pub mod granted;
 
 use std::collections::BTreeMap;
