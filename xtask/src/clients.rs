@@ -1,4 +1,4 @@
-//! Checks the Go and Python clients, and runs the example applications with all three clients installed from packages.
+//! Checks the Go and Python clients, and runs the example applications with the clients installed from packages.
 
 pub mod released;
 pub mod typescript;
@@ -51,6 +51,8 @@ pub fn applications(programs: &Programs) -> Result<()> {
     step("clients", "wheel", || suite.install_wheel())?;
     step("clients", "Go module zip", || suite.install_go_module())?;
     step("clients", "crates", || suite.install_crates())?;
+    step("clients", "npm package", || typescript::build_inventory(&suite.app("typescript")))?;
+    step("clients", "examples for Java and etcd's client", || suite.build_examples())?;
     std::thread::scope(|scope| {
         let shop = scope.spawn(|| suite.pytest("tests/shop_drill.py"));
         let inventory = step("clients", "inventory drill", || suite.pytest("tests/inventory_drill.py"));
@@ -164,6 +166,15 @@ impl ClientSuite {
             format!("file://{},file://{cache}/cache/download,{upstream}", self.app("quorate-goproxy").display());
         let mut build = self.command(&dir, "go build -mod=mod -modcacherw -o ../inventory-go");
         cmd::run(build.env("GOMODCACHE", self.app("modules")).env("GOPROXY", proxies).env("GONOSUMDB", GO_MODULE))
+    }
+
+    /// Builds the sellers that use no Quorate library.
+    fn build_examples(&self) -> Result<()> {
+        let examples = self.app("examples");
+        cmd::run(Command::new("cp").arg("-RT").arg(cmd::root().join("examples/clients")).arg(&examples))?;
+        cmd::run(&mut self.command(&examples.join("java"), "mvn -q -B compile dependency:copy-dependencies"))?;
+        cmd::run(&mut self.command(&examples, "go vet ./inventory"))?;
+        cmd::run(&mut self.command(&examples, "go build -o ../inventory-etcd ./inventory"))
     }
 
     fn install_crates(&self) -> Result<()> {

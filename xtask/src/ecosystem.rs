@@ -1,4 +1,4 @@
-//! Prepares the tests with Patroni and jetcd.
+//! Prepares the tests with jetcd.
 
 use std::process::Command;
 
@@ -6,8 +6,6 @@ use anyhow::Result;
 use tempfile::TempDir;
 
 use crate::cmd;
-
-pub const PACKAGES: [(&str, &str); 2] = [("patroni", "patroni python3-etcd"), ("mvn", "maven default-jdk-headless")];
 
 /// Builds the Java example, and returns the directory of all examples.
 pub fn build_examples() -> Result<TempDir> {

@@ -1,6 +1,6 @@
-"""Sellers in three languages share one stock while leaders are killed and lock holders are frozen.
+"""Seven sellers, each with three threads, share one stock while leaders are killed and lock holders are frozen.
 
-`cargo xtask e2e clients` builds the applications from packages, in the directory $QUORATE_INVENTORY.
+`cargo xtask test applications` builds them from packages, in the directory $QUORATE_INVENTORY.
 """
 
 import base64
@@ -10,19 +10,35 @@ import queue
 import signal
 import subprocess
 import sys
+import textwrap
 import threading
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from conftest import Member, wait_for
+from conftest import PROGRAMS, Member, wait_for
 
 APPS = Path(os.environ["QUORATE_INVENTORY"])
+JAVA = APPS / "examples/java/target"
 SELLERS = {
     "rust": [APPS / "inventory-rust"],
     "go": [APPS / "inventory-go"],
     "python": [sys.executable, APPS / "inventory.py"],
+    "typescript": ["node", APPS / "typescript/inventory.js"],
+    "java": ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{JAVA}/classes:{JAVA}/dependency/*", "example.Inventory"],
+    "shell": [APPS / "examples/inventory.sh"],
+    "etcd": [APPS / "inventory-etcd"],
 }
+THREADS = 3
+
+
+def signal_session(leader: subprocess.Popen[str], number: int) -> None:
+    """Send a signal to a seller and to all processes that it has started."""
+    for pid in [leader.pid, *(int(name) for name in os.listdir("/proc") if name.isdigit())]:
+        with suppress(ProcessLookupError):
+            if os.getsid(pid) == leader.pid:
+                os.kill(pid, number)
 
 
 class Market:
@@ -36,12 +52,20 @@ class Market:
         # Sales begin when every seller is in the queue.
         self._etcdctl("put", "inventory/lock/gate", "closed")
         for name, command in sellers.items():
-            process = subprocess.Popen([*command, secret, name], stdout=subprocess.PIPE, text=True, cwd=APPS)
+            process = subprocess.Popen(
+                [*command, secret, name],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                text=True,
+                cwd=APPS,
+                env={**os.environ, "PATH": f"{PROGRAMS}:{os.environ['PATH']}"},
+                start_new_session=True,
+            )
             self._processes[name] = cleanup.enter_context(process)
-            cleanup.callback(process.kill)
+            cleanup.callback(signal_session, process, signal.SIGKILL)
             self._readers.append(threading.Thread(target=self._follow, args=[name, process], daemon=True))
             self._readers[-1].start()
-        wait_for(lambda: len(self._read("inventory/lock/")) > len(sellers))
+        wait_for(lambda: len(self._read("inventory/lock/")) > THREADS * len(sellers))
         self._etcdctl("del", "inventory/lock/gate")
 
     def _follow(self, name, process):
@@ -49,7 +73,7 @@ class Market:
             if word == "sold":
                 self.claims.append((int(item), name))
             elif name in self._to_freeze:
-                process.send_signal(signal.SIGSTOP)
+                signal_session(process, signal.SIGSTOP)
                 self._to_freeze.remove(name)
                 self._frozen.put(int(item))
 
@@ -72,7 +96,7 @@ class Market:
         self._to_freeze.add(name)
         item = self._frozen.get(timeout=60)
         later = wait_for(lambda: [sold for sold, seller in self.claims if sold <= item and seller != name])
-        self._processes[name].send_signal(signal.SIGCONT)
+        signal_session(self._processes[name], signal.SIGCONT)
         return item in later
 
     def kill_leader(self):
@@ -99,13 +123,19 @@ class Market:
         return found
 
 
-@pytest.mark.parametrize("source", ["rust/src/main.rs", "go/main.go", "inventory.py"])
-def test_the_application_has_at_most_30_lines(source):
-    assert len((APPS / source).read_text().splitlines()) <= 30
+@pytest.mark.parametrize("source", ["rust/src/main.rs", "go/main.go", "inventory.py", "typescript/inventory.ts"])
+def test_the_application_has_at_most_40_lines(source):
+    assert len((APPS / source).read_text().splitlines()) <= 40
+
+
+def test_the_manual_quotes_the_tested_recipe_for_etcd_clients() -> None:
+    page = (Path(__file__).parents[3] / "docs/develop/fencing-recipes.md").read_text()
+    recipe = page.split("```go\n")[1].split("```")[0]
+    assert textwrap.indent(recipe, "\t") in (APPS / "examples/inventory/main.go").read_text()
 
 
 def test_no_item_is_oversold_or_sold_twice(cluster, tmp_path, cleanup):
-    market = Market(cluster(3), 200, SELLERS, tmp_path, cleanup)
+    market = Market(cluster(3), 500, SELLERS, tmp_path, cleanup)
     for name in SELLERS:
         wait_for(lambda name=name: market.freeze_holder(name))
         market.kill_leader()
@@ -114,7 +144,7 @@ def test_no_item_is_oversold_or_sold_twice(cluster, tmp_path, cleanup):
 
 
 def test_the_checker_catches_a_seller_without_a_fence(cluster, tmp_path, cleanup):
-    unfenced = (APPS / "inventory.py").read_text().replace("lock.txn(", "client.without_fence().txn(")
+    unfenced = (APPS / "inventory.py").read_text().replace("client.txn(", "client.without_fence().txn(")
     sellers = {"go": SELLERS["go"], "unfenced": [sys.executable, "-c", unfenced]}
     market = Market(cluster(), 50, sellers, tmp_path, cleanup)
     wait_for(lambda: market.freeze_holder("unfenced"))

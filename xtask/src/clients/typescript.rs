@@ -43,6 +43,20 @@ pub fn package(out: &Path) -> Result<PathBuf> {
     TypeScriptSources::copy()?.pack(out)
 }
 
+/// Installs the npm package in the new directory `application`, and compiles the inventory example there.
+pub fn build_inventory(application: &Path) -> Result<()> {
+    let sources = TypeScriptSources::copy()?;
+    let tarball = sources.pack(sources.copy.path())?;
+    crate::tools::write(&application.join("package.json"), r#"{"type": "module"}"#)?;
+    fs::copy(source_dir().join("examples/inventory.ts"), application.join("inventory.ts"))?;
+    let install = ["install", "--silent", "--prefer-offline", "--no-audit", "--no-fund"];
+    cmd::run(sources.npm(&install).arg(tarball).current_dir(application))?;
+    let modules = sources.copy.path().with_file_name("node_modules");
+    let mut compile = Command::new(modules.join(".bin/tsc"));
+    compile.args(["--strict", "--skipLibCheck", "--target", "es2023", "--module", "nodenext", "--types", "node"]);
+    cmd::run(compile.arg("--typeRoots").arg(modules.join("@types")).arg("inventory.ts").current_dir(application))
+}
+
 fn source_dir() -> PathBuf {
     cmd::root().join(PACKAGE)
 }

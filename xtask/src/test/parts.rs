@@ -70,7 +70,7 @@ const ALL_SCENARIOS: &[Needs] = &[Needs::Kind, Needs::Servers, Needs::Utilities]
 pub static PARTS: &[TestPart] = {
     use Lane::{Background, Foreground};
     use Needs::{
-        Arm64, Browser, Build, Clippy, Conformance, Debootstrap, Dpkg, Ecosystem, Faults, Go, History, Kind, Node,
+        Arm64, Browser, Build, Clippy, Conformance, Debootstrap, Dpkg, Faults, Go, History, Java, Kind, Node, Patroni,
         Postgres, Python, Root, Rustfmt, Servers, Tests, Utilities,
     };
     use PartInputs::{Code, Commit, Package, Tree};
@@ -117,8 +117,10 @@ pub static PARTS: &[TestPart] = {
         }),
         // These tests keep dozens of threads busy, which would starve Docker and the control plane.
         part("slow", System, Lane::Exclusive, &[Tests], TestRun::ignored_tests),
-        full("applications", Code, &[Build, Servers, Utilities, Python], |run| clients::applications(&run.programs()?)),
-        full("ecosystem", Code, &[Tests, Postgres, Ecosystem], |run| {
+        full("applications", Code, &[Build, Servers, Utilities, Python, Node, Java], |run| {
+            clients::applications(&run.programs()?)
+        }),
+        full("ecosystem", Code, &[Tests, Postgres, Patroni, Java], |run| {
             let examples = crate::ecosystem::build_examples()?;
             cargo::ignored_tests(run.part, &run.programs()?, &[("QUORATE_EXAMPLES", examples.path())])
         }),

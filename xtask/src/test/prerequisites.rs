@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::baseline::LATEST_RELEASE;
 use crate::tools::host;
-use crate::{build, chaos, cmd, conformance, console, ecosystem, kind, release, tools};
+use crate::{build, chaos, cmd, conformance, console, kind, release, tools};
 
 /// The minimum Go version. Go 1.21 and later automatically download a newer toolchain if a module requires one.
 const GO_MIN: (u32, u32) = (1, 21);
@@ -40,8 +40,9 @@ pub enum Needs {
     /// Chromium, and mdBook to render the manual for it.
     Browser,
     Kind,
-    /// Patroni, Java and Maven.
-    Ecosystem,
+    Patroni,
+    /// A JDK and Maven.
+    Java,
     /// The programs that inject faults.
     Faults,
     /// The programs of the conformance suites.
@@ -71,7 +72,8 @@ impl Needs {
             Needs::Postgres if tools::found("initdb").is_none() => &[("pg_createcluster", "postgresql")],
             Needs::Python if !release::packages::has_venv() => &release::packages::VENV_PACKAGE,
             Needs::Browser if console::find_browser().is_none() => &console::BROWSER_PACKAGES,
-            Needs::Ecosystem => &ecosystem::PACKAGES,
+            Needs::Patroni => &[("patroni", "patroni python3-etcd")],
+            Needs::Java => &[("mvn", "maven default-jdk-headless")],
             Needs::Faults => &chaos::SYSTEM_TOOLS,
             Needs::Conformance => &conformance::PACKAGES,
             Needs::Debootstrap => &kind::DEBOOTSTRAP_PACKAGES,
@@ -112,7 +114,8 @@ impl Needs {
             Needs::Arm64 => (release::portability::has_arm64_target(), release::portability::ARM64_TARGET_MISSING),
             Needs::Utilities
             | Needs::Postgres
-            | Needs::Ecosystem
+            | Needs::Patroni
+            | Needs::Java
             | Needs::Faults
             | Needs::Conformance
             | Needs::Debootstrap => return None,

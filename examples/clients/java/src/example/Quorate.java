@@ -9,12 +9,12 @@ import io.etcd.jetcd.ClientBuilder;
 import io.etcd.jetcd.KeyValue;
 import io.etcd.jetcd.kv.TxnResponse;
 import io.etcd.jetcd.op.Cmp;
-import io.etcd.jetcd.op.CmpTarget;
 import io.etcd.jetcd.op.Op;
 import io.etcd.jetcd.options.GetOption;
 import io.etcd.jetcd.options.PutOption;
 import java.net.URLDecoder;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -40,6 +40,7 @@ import java.util.stream.Stream;
  * task, or {@link #withoutFence}.
  */
 public final class Quorate implements AutoCloseable {
+    private static final String INHERITED_FENCE = System.getenv().getOrDefault("QUORATE_FENCE", "");
     private static final Duration SESSION_TTL = Duration.ofSeconds(60);
     private static final Duration DEFAULT_LOCK_TTL = Duration.ofSeconds(10);
     private static final Duration DEFAULT_LOCK_WAIT = Duration.ofSeconds(30);
@@ -119,10 +120,6 @@ public final class Quorate implements AutoCloseable {
 
         private List<HeldLock> withEnclosing() {
             return Stream.concat(enclosing.stream(), Stream.of(this)).toList();
-        }
-
-        private String incarnation() {
-            return fence.substring(fence.lastIndexOf('@') + 1, fence.lastIndexOf('.'));
         }
 
         private Quorate owner() {
@@ -250,7 +247,7 @@ public final class Quorate implements AutoCloseable {
         }
     }
 
-    /** A request has a header for one fence, so the other locks become compares of their keys. */
+    /** Sends a txn that takes effect only if all locks are held, and that of {@code quoratectl lock} too. */
     private TxnResponse write(
             List<Cmp> when, List<Op> then, List<Op> otherwise, Map<String, String> more, List<HeldLock> locks)
             throws QuorateException, InterruptedException {
@@ -259,26 +256,20 @@ public final class Quorate implements AutoCloseable {
         Op[] failure = otherwise.toArray(Op[]::new);
         var headers = new HashMap<>(more);
         checkFences(locks, more);
-        if (locks.isEmpty()) {
-            return sendOnce(headers, compares, success, failure);
+        var fences = new ArrayList<String>();
+        if (!INHERITED_FENCE.isBlank() && !Scope.current().allowsUnfenced()) {
+            fences.add(INHERITED_FENCE);
         }
-        HeldLock last = locks.get(locks.size() - 1);
-        headers.put("quorate-fence", last.fence);
+        locks.forEach(lock -> fences.add(lock.fence));
+        if (!fences.isEmpty()) {
+            headers.merge("quorate-fence", String.join(",", fences), (given, own) -> own + "," + given);
+        }
         try {
-            if (locks.size() == 1) {
-                return sendOnce(headers, compares, success, failure);
-            }
-            Cmp[] held = locks.stream()
-                    .map(lock -> new Cmp(lock.key, Cmp.Op.EQUAL, CmpTarget.createRevision(lock.token())))
-                    .toArray(Cmp[]::new);
-            var outer = sendOnce(headers, held, new Op[] {Op.txn(compares, success, failure)}, new Op[0]);
-            if (!outer.isSucceeded()) {
-                throw refusal("LOCK_LOST", "a lock that encloses " + last.name + " was lost: acquire the locks again");
-            }
-            return outer.getTxnResponses().get(0);
+            return sendOnce(headers, compares, success, failure);
         } catch (QuorateException error) {
-            if (error.reason.equals("LOCK_LOST") || error.reason.equals("RESTORED")) {
-                last.lease.ended.complete(null);
+            // The member does not say which lock it missed. In any case, the innermost lock can no longer write.
+            if (!locks.isEmpty() && (error.reason.equals("LOCK_LOST") || error.reason.equals("RESTORED"))) {
+                locks.get(locks.size() - 1).lease.ended.complete(null);
             }
             throw error;
         }
@@ -299,7 +290,7 @@ public final class Quorate implements AutoCloseable {
                 String problem = "the lock " + lock.name + " belongs to another instance, and maybe another cluster";
                 throw refusal("INVALID_ARGUMENT", problem + ": use the lock's instance, or Quorate.withoutFence");
             }
-            if (!lock.lease.isValid() || !lock.incarnation().equals(locks.get(0).incarnation())) {
+            if (!lock.lease.isValid()) {
                 throw refusal("LOCK_LOST", "the lock " + lock.name + " was lost or released: acquire it again");
             }
         }
