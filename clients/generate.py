@@ -1,4 +1,6 @@
-"""Generate the Go and Python message types from common/proto, or check that they are current.
+"""Generate the libraries' error tables and the Go and Python message types, or check that they are current.
+
+The error tables come from errors.json, and the message types from common/proto.
 
 Protobuf runtimes have one registry per process. Types that etcd packages also define are therefore generated under
 private file and package names, which does not change the wire format.
@@ -10,6 +12,8 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
+
+import error_tables
 
 CLIENTS = Path(__file__).resolve().parent
 PROTO = CLIENTS.parent / "common/proto/proto"
@@ -85,8 +89,15 @@ def generate_go(work: Path, out: Path) -> None:
     protoc(f"-I{work}", f"-I{PROTO}", *args)
 
 
+def generate_error_tables(out: Path) -> None:
+    table = error_tables.read_table(CLIENTS / "errors.json")
+    for path, render in error_tables.RENDERERS.items():
+        write(out / path, render(table))
+
+
 def generated_files(root: Path) -> dict[Path, str]:
-    paths = [*root.glob("go/**/*.pb.go"), *root.glob("python/src/quorate/_proto/*_pb2.py*")]
+    patterns = ["go/**/*.pb.go", "python/src/quorate/_proto/*_pb2.py*", *error_tables.RENDERERS]
+    paths = [path for pattern in patterns for path in root.glob(pattern)]
     return {path.relative_to(root): path.read_text(encoding="utf-8") for path in paths}
 
 
@@ -98,10 +109,11 @@ def main() -> None:
         work = Path(directory)
         generate_python(work, work / "out/python/src")
         generate_go(work, work / "out/go")
+        generate_error_tables(work / "out")
         fresh, present = generated_files(work / "out"), generated_files(CLIENTS)
     stale = sorted(path for path in fresh | present if fresh.get(path) != present.get(path))
     if check and stale:
-        sys.exit(f"out of date: {', '.join(map(str, stale))}; run `UPDATE=1 cargo xtask e2e clients`")
+        sys.exit(f"out of date: {', '.join(map(str, stale))}; run `UPDATE=1 cargo xtask test clients`")
     for path in stale:
         if path in fresh:
             write(CLIENTS / path, fresh[path])

@@ -12,52 +12,18 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// fallbacks classifies errors that lack the trailer quorate-reason, such as those of the transport and of etcd.
-// The first match counts.
-var fallbacks = []struct {
+// errorByText is a row of errorsByText.
+type errorByText struct {
 	code    codes.Code
 	text    string
 	reason  Reason
 	outcome Outcome
-}{
-	{codes.Unavailable, "etcdserver: no leader", ErrNoLeader, NotApplied},
-	{codes.Unavailable, "waiting for index", ErrNotServing, NotApplied},
-	{codes.Unavailable, "key is locked by", ErrKeyLocked, NotApplied},
-	{codes.Unavailable, "nothing was written", ErrNoQuorum, NotApplied},
-	{codes.Unavailable, "no registers yet", ErrNoQuorum, NotApplied},
-	{codes.Unavailable, "", ErrUnavailable, Unknown},
-	{codes.DeadlineExceeded, "", ErrUnavailable, Unknown},
-	{codes.Canceled, "", ErrUnavailable, Unknown},
-	{codes.Internal, "", ErrUnavailable, Unknown}, // A proxy reset the stream, for example because it was idle.
-	{codes.ResourceExhausted, "larger than max", ErrInvalidArgument, NotApplied},
-	{codes.ResourceExhausted, "too many requests", ErrOverloaded, NotApplied},
-	{codes.ResourceExhausted, "database space exceeded", ErrNoSpace, NotApplied},
-	{codes.ResourceExhausted, "too many sessions", ErrTooManySessions, NotApplied},
-	{codes.ResourceExhausted, "too many leases", ErrTooManySessions, NotApplied},
-	{codes.FailedPrecondition, "not supported for learner", ErrNotServing, NotApplied},
-	{codes.FailedPrecondition, "history before restore", ErrRestored, NotApplied},
-	{codes.FailedPrecondition, "the token is of cluster", ErrRestored, NotApplied},
-	{codes.FailedPrecondition, "fence: ", ErrLockLost, NotApplied},
-	{codes.FailedPrecondition, "request id: ", ErrSessionExpired, NotApplied},
-	{codes.FailedPrecondition, "needs cluster version", ErrUnsupported, NotApplied},
-	{codes.FailedPrecondition, "", ErrOther, NotApplied},
-	{codes.NotFound, "lease not found", ErrLeaseNotFound, NotApplied},
-	{codes.NotFound, "every participant has ended", ErrTransactionFinished, NotApplied},
-	{codes.NotFound, "", ErrOther, NotApplied},
-	{codes.OutOfRange, "has been compacted", ErrCompacted, NotApplied},
-	{codes.Aborted, "rolled back", ErrRolledBack, NotApplied},
-	{codes.AlreadyExists, "request id: ", ErrResponseLost, Applied},
-	{codes.Unknown, "session is expired", ErrLeaseNotFound, NotApplied},
-	{codes.AlreadyExists, "the write is committed", ErrNotReplicated, Applied},
-	{codes.AlreadyExists, "the write was applied", ErrResponseLost, Applied},
-	{codes.AlreadyExists, "the request was executed", ErrResponseLost, Applied},
-	{codes.Unauthenticated, "", ErrUnauthenticated, NotApplied},
-	{codes.PermissionDenied, "", ErrPermissionDenied, NotApplied},
-	{codes.Unimplemented, "", ErrUnsupported, NotApplied},
-	{codes.InvalidArgument, "user name is empty", ErrUnauthenticated, NotApplied},
-	{codes.InvalidArgument, "revision of auth store is old", ErrUnauthenticated, NotApplied},
-	{codes.InvalidArgument, "authentication failed", ErrUnauthenticated, NotApplied},
-	{codes.InvalidArgument, "", ErrInvalidArgument, NotApplied},
+}
+
+// watchCancellation is a row of watchCancellations.
+type watchCancellation struct {
+	text   string
+	reason Reason
 }
 
 // withTrailer classifies an error by the structured details in its trailer, if there are any.
@@ -102,7 +68,10 @@ func classify(err error) *Error {
 	} else if !isStatus {
 		result.cause = err
 	}
-	for _, row := range fallbacks {
+	if reported.Code() == codes.Internal { // grpc-go reports a reset or truncated stream with several texts.
+		result.Reason = ErrUnavailable
+	}
+	for _, row := range errorsByText {
 		if row.code == reported.Code() && strings.Contains(result.Message, row.text) {
 			result.Reason, result.Outcome = row.reason, row.outcome
 			break
@@ -117,15 +86,17 @@ func cancellation(response *pb.WatchResponse) *Error {
 	if response.CompactRevision != 0 {
 		return classify(rpctypes.ErrGRPCCompacted).withDetail("revision", strconv.FormatInt(response.CompactRevision, 10))
 	}
+	result := notApplied(ErrOther, "the watch was canceled: %s", response.CancelReason)
 	for code := codes.Canceled; code <= codes.Unauthenticated; code++ {
-		message, found := strings.CutPrefix(response.CancelReason, status.Error(code, "").Error())
-		if found && code == codes.ResourceExhausted && strings.HasPrefix(message, "etcdserver: quota exceeded") {
-			return notApplied(ErrQuotaExceeded, "%s", message)
-		} else if found && code == codes.ResourceExhausted {
-			return notApplied(ErrOverloaded, "%s", message)
-		} else if found {
-			return classify(status.Error(code, message))
+		if message, found := strings.CutPrefix(response.CancelReason, status.Error(code, "").Error()); found {
+			result = classify(status.Error(code, message)) // The error then also matches that of etcd.
 		}
 	}
-	return notApplied(ErrOther, "the watch was canceled: %s", response.CancelReason)
+	for _, row := range watchCancellations {
+		if strings.Contains(response.CancelReason, row.text) {
+			result.Reason = row.reason
+			break
+		}
+	}
+	return result.withOutcome(NotApplied)
 }

@@ -5,61 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strconv"
 )
 
 // Outcome says whether a call took effect, considering all of its attempts.
 type Outcome string
 
-const (
-	// NotApplied means that the call changed nothing and never will.
-	NotApplied Outcome = "NOT_APPLIED"
-	// Applied means that the call took effect, even if it returned an error.
-	Applied Outcome = "APPLIED"
-	// Unknown means that the call may have taken effect, or still may.
-	Unknown Outcome = "UNKNOWN"
-)
-
 // Reason classifies an [Error]. Test for one with [errors.Is].
 type Reason string
 
 func (r Reason) Error() string { return string(r) }
-
-// The reasons are described in the manual's error reference.
-const (
-	ErrAborted             Reason = "ABORTED"
-	ErrAlreadyApplied      Reason = "ALREADY_APPLIED"
-	ErrCommitting          Reason = "COMMITTING"
-	ErrCompacted           Reason = "COMPACTED"
-	ErrConfiguration       Reason = "CONFIGURATION"
-	ErrConflict            Reason = "CONFLICT"
-	ErrInvalidArgument     Reason = "INVALID_ARGUMENT"
-	ErrKeyLocked           Reason = "KEY_LOCKED"
-	ErrLeaseNotFound       Reason = "LEASE_NOT_FOUND"
-	ErrLockBusy            Reason = "LOCK_BUSY"
-	ErrLockLost            Reason = "LOCK_LOST"
-	ErrNoLeader            Reason = "NO_LEADER"
-	ErrNoQuorum            Reason = "NO_QUORUM"
-	ErrNoSpace             Reason = "NO_SPACE"
-	ErrNotReplicated       Reason = "NOT_REPLICATED"
-	ErrNotServing          Reason = "NOT_SERVING"
-	ErrOther               Reason = "OTHER"
-	ErrOverloaded          Reason = "OVERLOADED"
-	ErrPermissionDenied    Reason = "PERMISSION_DENIED"
-	ErrQuotaExceeded       Reason = "QUOTA_EXCEEDED"
-	ErrRateLimited         Reason = "RATE_LIMITED"
-	ErrReplica             Reason = "REPLICA"
-	ErrResponseLost        Reason = "RESPONSE_LOST"
-	ErrRestored            Reason = "RESTORED"
-	ErrRolledBack          Reason = "ROLLED_BACK"
-	ErrSessionExpired      Reason = "SESSION_EXPIRED"
-	ErrTooManySessions     Reason = "TOO_MANY_SESSIONS"
-	ErrTransactionFinished Reason = "TRANSACTION_FINISHED"
-	ErrTransactionUnknown  Reason = "TRANSACTION_UNKNOWN"
-	ErrUnauthenticated     Reason = "UNAUTHENTICATED"
-	ErrUnavailable         Reason = "UNAVAILABLE"
-	ErrUnsupported         Reason = "UNSUPPORTED"
-)
 
 const blockingKeyDetail = "blocking-key"
 
@@ -155,11 +111,9 @@ func interrupted(ctx context.Context, last *Error) *Error {
 }
 
 func (e *Error) needsAnotherMember() bool {
-	return e.Is(ErrNoLeader) || e.Is(ErrNotServing) || e.Is(ErrNoQuorum) || e.Is(ErrUnavailable) || e.Is(ErrReplica)
+	return slices.Contains(needsAnotherMemberReasons, e.Reason)
 }
 
 func (e *Error) isAccessDenied() bool { return e.Is(ErrUnauthenticated) || e.Is(ErrPermissionDenied) }
 
-func (e *Error) isTransient() bool {
-	return e.needsAnotherMember() || e.Is(ErrKeyLocked) || e.Is(ErrOverloaded)
-}
+func (e *Error) isTransient() bool { return slices.Contains(transientReasons, e.Reason) }

@@ -66,9 +66,7 @@ func (s scoped) WithIdempotencyKey(key string, options ...IdempotencyOption) *Sc
 
 // underCallerKey corrects the outcome of a failure that does not show whether an earlier call used the caller's key.
 func underCallerKey(err *Error) *Error {
-	isInconclusive := err.isTransient() || err.isAccessDenied() || err.Is(ErrSessionExpired) || err.Is(ErrRestored) ||
-		err.Is(ErrNoSpace) || err.Is(ErrQuotaExceeded) || err.Is(ErrRateLimited)
-	if isInconclusive && err.Outcome == NotApplied {
+	if slices.Contains(inconclusiveReasons, err.Reason) && err.Outcome == NotApplied {
 		return err.withOutcome(Unknown)
 	}
 	return err

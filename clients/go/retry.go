@@ -3,6 +3,7 @@ package quorate
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"time"
 )
 
@@ -28,7 +29,7 @@ const (
 
 // overall combines an attempt's outcome with whether any earlier attempt had an unknown outcome.
 func (s safety) overall(err *Error, inDoubt bool) Outcome {
-	isStored := s == deduplicated && (err.Is(ErrLockLost) || err.Is(ErrLeaseNotFound) || err.Is(ErrResponseLost))
+	isStored := s == deduplicated && slices.Contains(storedReasons, err.Reason)
 	switch {
 	case s == readOnly:
 		return NotApplied

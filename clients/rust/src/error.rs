@@ -26,127 +26,27 @@ macro_rules! wire_enum {
                 match self { $($name::$variant => $text,)* }
             }
 
-            fn parse(text: &str) -> Option<$name> {
+            pub(super) fn parse(text: &str) -> Option<$name> {
                 match text { $($text => Some($name::$variant),)* _ => None }
             }
         }
     };
 }
 
-wire_enum! {
-    /// Whether a failed call took effect, considering all of its attempts.
-    Outcome {
-        /// The call had no effect and never will.
-        NotApplied = "NOT_APPLIED",
-        /// The call took effect. Do not repeat it.
-        Applied = "APPLIED",
-        /// The call may have taken effect, or may still do so.
-        Unknown = "UNKNOWN",
+// Declared after the macro that it uses.
+#[rustfmt::skip]
+mod table;
+
+pub use table::{Outcome, Reason};
+
+impl Reason {
+    /// Classifies the cancellation of a watch, whose reason etcd's protocol gives only as text.
+    #[expect(dead_code, reason = "watch.rs does not call this yet")]
+    pub(crate) fn of_watch_cancellation(text: &str) -> Reason {
+        let row = table::WATCH_CANCELLATIONS.iter().find(|(part, _)| text.contains(part));
+        row.map_or(Reason::Other, |(_, reason)| *reason)
     }
 }
-
-wire_enum! {
-    /// Why a call failed.
-    #[non_exhaustive]
-    Reason {
-        /// An endpoint, file or certificate in the client's configuration is invalid.
-        Configuration = "CONFIGURATION",
-        /// A connection failed or a request timed out.
-        Unavailable = "UNAVAILABLE",
-        NoLeader = "NO_LEADER",
-        /// The member is a learner, was removed from the cluster, or is lagging.
-        NotServing = "NOT_SERVING",
-        /// Too few members responded to a register operation.
-        NoQuorum = "NO_QUORUM",
-        /// A cross-cluster transaction has locked the key.
-        KeyLocked = "KEY_LOCKED",
-        Overloaded = "OVERLOADED",
-        NoSpace = "NO_SPACE",
-        TooManySessions = "TOO_MANY_SESSIONS",
-        /// The session token or lock fence was issued before the cluster was restored, or by another cluster.
-        Restored = "RESTORED",
-        LockLost = "LOCK_LOST",
-        /// The cluster no longer knows the request ID.
-        SessionExpired = "SESSION_EXPIRED",
-        LeaseNotFound = "LEASE_NOT_FOUND",
-        Compacted = "COMPACTED",
-        /// The write did not satisfy its replication policy and was discarded.
-        RolledBack = "ROLLED_BACK",
-        /// The write is committed but did not satisfy its replication policy.
-        NotReplicated = "NOT_REPLICATED",
-        /// The request was executed but its response is not available.
-        ResponseLost = "RESPONSE_LOST",
-        /// A cross-cluster transaction is committed, but a participant has not applied it yet.
-        Committing = "COMMITTING",
-        /// A cross-cluster transaction aborted. See [`Error::abort_cause`].
-        Aborted = "ABORTED",
-        Unauthenticated = "UNAUTHENTICATED",
-        PermissionDenied = "PERMISSION_DENIED",
-        Unsupported = "UNSUPPORTED",
-        InvalidArgument = "INVALID_ARGUMENT",
-        Other = "OTHER",
-        /// The cluster is available, but another caller holds the lock. See [`Error::blocking_key`].
-        LockBusy = "LOCK_BUSY",
-        /// Every attempt of an update conflicted with another write until the timeout expired.
-        Conflict = "CONFLICT",
-        /// An earlier call with the same idempotency key took effect.
-        AlreadyApplied = "ALREADY_APPLIED",
-        /// Every participant has finished the transaction, and the coordinator has deleted its record.
-        TransactionFinished = "TRANSACTION_FINISHED",
-        /// The cluster has no record of the transaction.
-        TransactionUnknown = "TRANSACTION_UNKNOWN",
-        /// The cluster is a replica, which refuses writes and linearizable reads.
-        Replica = "REPLICA",
-        /// The request exceeds a quota, or a per-user limit on a table that all users share. The message names the
-        /// quota and its limit.
-        QuotaExceeded = "QUOTA_EXCEEDED",
-        /// The write exceeds a rate limit. The member has already delayed it, so the client does not retry it.
-        RateLimited = "RATE_LIMITED",
-    }
-}
-
-/// Maps the gRPC code and message text to a reason, for errors that have no reason trailer, such as those of etcd. The
-/// first matching row is used.
-const FALLBACK: &[(Code, &str, Reason)] = &[
-    (Code::Unavailable, "etcdserver: no leader", Reason::NoLeader),
-    (Code::Unavailable, "waiting for index", Reason::NotServing),
-    (Code::Unavailable, "key is locked by", Reason::KeyLocked),
-    (Code::Unavailable, "nothing was written", Reason::NoQuorum),
-    (Code::Unavailable, "no registers yet", Reason::NoQuorum),
-    (Code::Unavailable, "", Reason::Unavailable),
-    (Code::DeadlineExceeded, "", Reason::Unavailable),
-    (Code::Cancelled, "", Reason::Unavailable),
-    (Code::ResourceExhausted, "too many requests", Reason::Overloaded),
-    (Code::ResourceExhausted, "database space exceeded", Reason::NoSpace),
-    (Code::ResourceExhausted, "too many sessions", Reason::TooManySessions),
-    (Code::ResourceExhausted, "too many leases", Reason::TooManySessions),
-    (Code::ResourceExhausted, "larger than max", Reason::InvalidArgument),
-    (Code::FailedPrecondition, "not supported for learner", Reason::NotServing),
-    (Code::FailedPrecondition, "history before restore", Reason::Restored),
-    (Code::FailedPrecondition, "the token is of cluster", Reason::Restored),
-    (Code::FailedPrecondition, "fence: ", Reason::LockLost),
-    (Code::FailedPrecondition, "request id: ", Reason::SessionExpired),
-    (Code::FailedPrecondition, "needs cluster version", Reason::Unsupported),
-    (Code::NotFound, "lease not found", Reason::LeaseNotFound),
-    (Code::NotFound, "every participant has ended", Reason::TransactionFinished),
-    (Code::OutOfRange, "has been compacted", Reason::Compacted),
-    (Code::Aborted, "rolled back", Reason::RolledBack),
-    (Code::Aborted, "the cluster was restored", Reason::Restored),
-    (Code::AlreadyExists, "request id: ", Reason::ResponseLost),
-    (Code::AlreadyExists, "the write is committed", Reason::NotReplicated),
-    (Code::AlreadyExists, "the write was applied", Reason::ResponseLost),
-    (Code::AlreadyExists, "the request was executed", Reason::ResponseLost),
-    (Code::AlreadyExists, "a participant has not applied it", Reason::Committing),
-    (Code::Unknown, "election: not leader", Reason::LockLost),
-    (Code::Unknown, "session is expired", Reason::LeaseNotFound),
-    (Code::InvalidArgument, "user name is empty", Reason::Unauthenticated),
-    (Code::InvalidArgument, "revision of auth store is old", Reason::Unauthenticated),
-    (Code::InvalidArgument, "authentication failed", Reason::Unauthenticated),
-    (Code::InvalidArgument, "", Reason::InvalidArgument),
-    (Code::Unauthenticated, "", Reason::Unauthenticated),
-    (Code::PermissionDenied, "", Reason::PermissionDenied),
-    (Code::Unimplemented, "", Reason::Unsupported),
-];
 
 /// A failed call. Check [`Error::outcome`] before repeating a write.
 #[derive(Clone)]
@@ -182,10 +82,7 @@ impl Error {
     /// Adjusts the outcome for a call whose ID the caller chose: an earlier call with the same ID may have been
     /// applied.
     pub(crate) fn under_caller_id(self) -> Error {
-        let is_inconclusive = self.is_transient()
-            || self.is_access_denied()
-            || matches!(self.reason, Reason::SessionExpired | Reason::Restored | Reason::NoSpace)
-            || matches!(self.reason, Reason::QuotaExceeded | Reason::RateLimited);
+        let is_inconclusive = table::INCONCLUSIVE.contains(&self.reason);
         if is_inconclusive { self.with_outcome(Outcome::Unknown) } else { self }
     }
 
@@ -255,12 +152,16 @@ impl Error {
 
     /// Whether the cause is usually temporary. This does not mean that repeating a write is safe.
     pub fn is_transient(&self) -> bool {
-        self.needs_failover() || matches!(self.reason, Reason::KeyLocked | Reason::Overloaded)
+        table::TRANSIENT.contains(&self.reason)
     }
 
     pub(crate) fn needs_failover(&self) -> bool {
-        use Reason::{NoLeader, NoQuorum, NotServing, Replica, Unavailable};
-        matches!(self.reason, Unavailable | NoLeader | NotServing | NoQuorum | Replica)
+        table::NEEDS_ANOTHER_MEMBER.contains(&self.reason)
+    }
+
+    /// Whether members store this error under the request ID, so that no other attempt can have a different result.
+    pub(crate) fn is_stored_result(&self) -> bool {
+        table::STORED.contains(&self.reason)
     }
 
     pub(crate) fn is_access_denied(&self) -> bool {
@@ -281,15 +182,9 @@ fn classify(status: &Status) -> (Reason, Outcome) {
     if std::error::Error::source(status).is_some() {
         return (Reason::Unavailable, Outcome::Unknown);
     }
-    let row = FALLBACK.iter().find(|(code, text, _)| *code == status.code() && status.message().contains(text));
-    let reason = row.map_or(Reason::Other, |(_, _, reason)| *reason);
-    let outcome = match reason {
-        Reason::NotReplicated | Reason::ResponseLost | Reason::Committing => Outcome::Applied,
-        Reason::Other if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => Outcome::NotApplied,
-        Reason::Other | Reason::Unavailable => Outcome::Unknown,
-        _ => Outcome::NotApplied,
-    };
-    (reason, outcome)
+    let mut rows = table::ERRORS_BY_TEXT.iter();
+    let row = rows.find(|(code, text, ..)| *code == status.code() && status.message().contains(text));
+    row.map_or((Reason::Other, Outcome::Unknown), |(_, _, reason, outcome)| (*reason, *outcome))
 }
 
 impl From<Status> for Error {

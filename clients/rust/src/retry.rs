@@ -23,12 +23,9 @@ pub(crate) enum CallKind {
 impl CallKind {
     /// Combines the outcome of the latest attempt with `before`, the outcome of the earlier attempts.
     fn outcome(self, before: Outcome, error: &Error) -> Outcome {
-        // The cluster stores these errors under the request ID, so no other attempt of the call can have a different
-        // result.
-        let is_stored = matches!(error.reason(), Reason::LockLost | Reason::LeaseNotFound | Reason::ResponseLost);
         match (self, error.outcome()) {
             (CallKind::Read, _) => Outcome::NotApplied,
-            (CallKind::Deduplicated, outcome) if is_stored => outcome,
+            (CallKind::Deduplicated, outcome) if error.is_stored_result() => outcome,
             (_, Outcome::NotApplied) => before,
             (_, outcome) => outcome,
         }

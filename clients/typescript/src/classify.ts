@@ -6,6 +6,14 @@ import { percentDecoded } from "./bytes.js";
 import { ERRORS_BY_TEXT, OUTCOMES, REASONS, WATCH_CANCELLATIONS } from "./error-table.js";
 import { type ErrorDetails, QuorateError, type Reason } from "./errors.js";
 
+/** The errors that only @grpc/grpc-js produces, in the form of ERRORS_BY_TEXT. They take precedence. */
+const GRPC_JS_ERRORS = [
+  ["UNAVAILABLE", "No connection established", "UNAVAILABLE", "NOT_APPLIED"], // The call was not sent.
+  ["INTERNAL", "Write error", "UNAVAILABLE", "UNKNOWN"],
+  ["UNIMPLEMENTED", "No message received", "UNAVAILABLE", "UNKNOWN"],
+  ["UNIMPLEMENTED", "Too many responses received", "OTHER", "UNKNOWN"],
+] as const;
+
 /** Returns the value of the header or trailer `quorate-NAME`. */
 export function quorateValue(metadata: Metadata, name: string): string | undefined {
   return metadata.get(`quorate-${name}`)[0]?.toString();
@@ -19,7 +27,7 @@ export function classify({ code, details: text, metadata }: StatusObject): Quora
     const outcome = OUTCOMES.find((known) => known === quorateValue(metadata, "outcome")) ?? "UNKNOWN";
     return new QuorateError(reason, outcome, text, detailsIn(metadata));
   }
-  const row = ERRORS_BY_TEXT.find(([name, part]) => status[name] === code && text.includes(part));
+  const row = [...GRPC_JS_ERRORS, ...ERRORS_BY_TEXT].find(([name, part]) => status[name] === code && text.includes(part));
   return new QuorateError(row?.[2] ?? "OTHER", row?.[3] ?? "UNKNOWN", text, detailsIn(metadata));
 }
 

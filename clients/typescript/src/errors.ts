@@ -1,6 +1,6 @@
 // The error of every failed call.
 
-import { NEEDS_ANOTHER_ATTEMPT, NEEDS_ANOTHER_MEMBER, type OUTCOMES, type REASONS } from "./error-table.js";
+import { type OUTCOMES, type REASONS, TRANSIENT } from "./error-table.js";
 
 /** Why a call failed. The manual's error reference describes each reason. */
 export type Reason = (typeof REASONS)[number];
@@ -80,5 +80,5 @@ export function hasReason(error: QuorateError, reasons: readonly Reason[]): bool
 
 /** Whether the same call may succeed later. */
 export function isTransient(error: QuorateError): boolean {
-  return hasReason(error, NEEDS_ANOTHER_MEMBER) || hasReason(error, NEEDS_ANOTHER_ATTEMPT);
+  return hasReason(error, TRANSIENT);
 }

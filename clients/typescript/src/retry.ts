@@ -3,7 +3,7 @@
 import type { DescMessage, MessageInitShape } from "@bufbuild/protobuf";
 
 import type { Connection, Route } from "./connection.js";
-import { STORED_RESULTS } from "./error-table.js";
+import { STORED } from "./error-table.js";
 import { expectQuorateError, hasReason, isTransient, type Outcome, type QuorateError, withOutcome } from "./errors.js";
 import type { Headers, Method, Reply } from "./link.js";
 import { type Deadline, sleep } from "./time.js";
@@ -60,7 +60,7 @@ export class Backoff {
 /** Returns the outcome of a call that failed with `error`, after attempts with the outcome `earlier`. */
 function combinedOutcome(safety: Safety, earlier: Outcome, error: QuorateError): Outcome {
   if (safety === "readOnly") return "NOT_APPLIED";
-  const isStored = safety === "deduplicated" && hasReason(error, STORED_RESULTS);
+  const isStored = safety === "deduplicated" && hasReason(error, STORED);
   return earlier === "UNKNOWN" && error.outcome === "NOT_APPLIED" && !isStored ? "UNKNOWN" : error.outcome;
 }
 

@@ -8,54 +8,10 @@ from urllib.parse import unquote_to_bytes
 
 from grpc import StatusCode as Code
 
-
-class Outcome(Enum):
-    """Whether a call took effect, considering all of its attempts."""
-
-    NOT_APPLIED = "NOT_APPLIED"
-    APPLIED = "APPLIED"
-    UNKNOWN = "UNKNOWN"
-
-
-class Reason(Enum):
-    """Why a call failed. The manual's error reference describes each reason."""
-
-    ABORTED = "ABORTED"
-    ALREADY_APPLIED = "ALREADY_APPLIED"
-    COMMITTING = "COMMITTING"
-    COMPACTED = "COMPACTED"
-    CONFIGURATION = "CONFIGURATION"
-    CONFLICT = "CONFLICT"
-    INVALID_ARGUMENT = "INVALID_ARGUMENT"
-    KEY_LOCKED = "KEY_LOCKED"
-    LEASE_NOT_FOUND = "LEASE_NOT_FOUND"
-    LOCK_BUSY = "LOCK_BUSY"
-    LOCK_LOST = "LOCK_LOST"
-    NOT_REPLICATED = "NOT_REPLICATED"
-    NOT_SERVING = "NOT_SERVING"
-    NO_LEADER = "NO_LEADER"
-    NO_QUORUM = "NO_QUORUM"
-    NO_SPACE = "NO_SPACE"
-    OTHER = "OTHER"
-    OVERLOADED = "OVERLOADED"
-    PERMISSION_DENIED = "PERMISSION_DENIED"
-    QUOTA_EXCEEDED = "QUOTA_EXCEEDED"
-    RATE_LIMITED = "RATE_LIMITED"
-    REPLICA = "REPLICA"
-    RESPONSE_LOST = "RESPONSE_LOST"
-    RESTORED = "RESTORED"
-    ROLLED_BACK = "ROLLED_BACK"
-    SESSION_EXPIRED = "SESSION_EXPIRED"
-    TOO_MANY_SESSIONS = "TOO_MANY_SESSIONS"
-    TRANSACTION_FINISHED = "TRANSACTION_FINISHED"
-    TRANSACTION_UNKNOWN = "TRANSACTION_UNKNOWN"
-    UNAUTHENTICATED = "UNAUTHENTICATED"
-    UNAVAILABLE = "UNAVAILABLE"
-    UNSUPPORTED = "UNSUPPORTED"
-
-
-NEEDS_ANOTHER_MEMBER = {Reason.NO_LEADER, Reason.NOT_SERVING, Reason.NO_QUORUM, Reason.UNAVAILABLE, Reason.REPLICA}
-TRANSIENT = NEEDS_ANOTHER_MEMBER | {Reason.KEY_LOCKED, Reason.OVERLOADED}
+from ._error_table import NEEDS_ANOTHER_MEMBER as NEEDS_ANOTHER_MEMBER
+from ._error_table import TRANSIENT as TRANSIENT
+from ._error_table import Outcome as Outcome
+from ._error_table import Reason as Reason
 
 
 class AbortKind(Enum):

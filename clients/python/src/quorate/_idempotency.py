@@ -10,7 +10,8 @@ from functools import partial
 from typing import NoReturn
 
 from . import op
-from ._errors import TRANSIENT, AppliedError, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
+from ._error_table import INCONCLUSIVE
+from ._errors import AppliedError, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
 from ._proto.kv_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
 from ._proto.mvcc_pb2 import KeyValue
 from ._proto.transactions_pb2 import ExecuteRequest
@@ -21,16 +22,6 @@ from ._store import Store, writes
 from ._transaction import Committed
 
 ATTACH_TIMEOUT = 2.0
-# After these errors, the caller does not know whether an earlier call with the same key was applied.
-_INCONCLUSIVE = TRANSIENT | {
-    Reason.UNAUTHENTICATED,
-    Reason.PERMISSION_DENIED,
-    Reason.SESSION_EXPIRED,
-    Reason.RESTORED,
-    Reason.NO_SPACE,
-    Reason.QUOTA_EXCEEDED,
-    Reason.RATE_LIMITED,
-}
 
 
 @contextmanager
@@ -38,7 +29,7 @@ def _in_doubt() -> Iterator[None]:
     try:
         yield
     except NotAppliedError as error:
-        if error.reason in _INCONCLUSIVE:
+        if error.reason in INCONCLUSIVE:
             raise with_outcome(error, Outcome.UNKNOWN) from None
         raise
 

@@ -11,6 +11,7 @@ from google.protobuf.message import Message
 
 from ._classify import classify
 from ._connection import Connection, Route
+from ._error_table import STORED
 from ._errors import TRANSIENT, Outcome, QuorateError, Reason, RpcFailure, with_outcome
 from ._runtime import Headers, Reply, Signal, SingleFlight, T, Work, log
 
@@ -25,8 +26,6 @@ DEADLINE_TOLERANCE = 0.005
 REQUIRE_LEADER = ("hasleader", "true")
 # etcd ignores these headers, and would apply the write without their guarantee.
 _GUARANTEE_HEADERS = {"quorate-fence", "quorate-ack", "quorate-ack-timeout", "quorate-on-timeout"}
-# These results are stored under the request ID, so no other attempt can have a different result.
-_STORED = {Reason.LOCK_LOST, Reason.LEASE_NOT_FOUND, Reason.RESPONSE_LOST}
 
 
 class Deadline:
@@ -60,7 +59,7 @@ class Safety(Enum):
     def overall(self, error: QuorateError, *, in_doubt: bool) -> Outcome:
         if self is Safety.READ_ONLY:
             return Outcome.NOT_APPLIED
-        is_stored = self is Safety.DEDUPLICATED and error.reason in _STORED
+        is_stored = self is Safety.DEDUPLICATED and error.reason in STORED
         if in_doubt and error.outcome is Outcome.NOT_APPLIED and not is_stored:
             return Outcome.UNKNOWN
         return error.outcome
