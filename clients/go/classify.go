@@ -2,6 +2,7 @@ package quorate
 
 import (
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -43,6 +44,9 @@ func withTrailer(err error, trailer metadata.MD) error {
 	}
 	if reason := result.Details["reason"]; reason != "" {
 		result.Reason, result.Outcome = Reason(reason), Outcome(result.Details["outcome"])
+		if !slices.Contains(knownReasons, result.Reason) {
+			result.Reason = ErrOther
+		}
 		if result.Outcome != Applied && result.Outcome != NotApplied {
 			result.Outcome = Unknown
 		}

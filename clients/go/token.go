@@ -17,8 +17,10 @@ func (c *Client) SessionToken() string {
 	return ""
 }
 
-// AdvanceSession makes later reads include everything that another client's token covers.
+// AdvanceSession makes later reads include everything that another client's token covers. It ignores whitespace around
+// the token. An empty token covers nothing.
 func (c *Client) AdvanceSession(token string) error {
+	token = strings.TrimSpace(token)
 	if parsed, ok := parseToken(token); ok {
 		c.seen.update(func(seen tokens) tokens { return seen.merge(parsed, 0) })
 	} else if token != "" {

@@ -79,10 +79,18 @@ impl Error {
         Error { outcome, ..self }
     }
 
-    /// Adjusts the outcome for a call whose ID the caller chose: an earlier call with the same ID may have been
-    /// applied.
+    /// Adjusts the outcome for a write with the caller's request ID or idempotency key: an earlier call with the same
+    /// ID or key may have been applied.
     pub(crate) fn under_caller_id(self) -> Error {
-        let is_inconclusive = table::INCONCLUSIVE.contains(&self.reason);
+        let is_inconclusive = self.outcome == Outcome::NotApplied && table::INCONCLUSIVE.contains(&self.reason);
+        if is_inconclusive { self.with_outcome(Outcome::Unknown) } else { self }
+    }
+
+    /// Adjusts the outcome for a transaction with the caller's client ID. The refusal of a repeat says nothing about
+    /// the first call, unless the request is invalid.
+    #[expect(dead_code, reason = "transaction.rs does not call this yet")]
+    pub(crate) fn for_repeated_transaction(self) -> Error {
+        let is_inconclusive = self.outcome == Outcome::NotApplied && self.reason != Reason::InvalidArgument;
         if is_inconclusive { self.with_outcome(Outcome::Unknown) } else { self }
     }
 

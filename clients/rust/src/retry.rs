@@ -32,7 +32,12 @@ impl CallKind {
     }
 
     fn may_retry(self, error: &Error) -> bool {
-        error.is_transient() && (self != CallKind::Unrepeatable || error.outcome() == Outcome::NotApplied)
+        let is_safe = match error.outcome() {
+            Outcome::NotApplied => true,
+            Outcome::Unknown => self != CallKind::Unrepeatable,
+            Outcome::Applied => false,
+        };
+        is_safe && error.is_transient()
     }
 }
 
@@ -116,22 +121,4 @@ impl Connection {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_stored_result_resolves_the_unknown_outcome_of_an_earlier_attempt() {
-        for (kind, reason, expected) in [
-            (CallKind::Deduplicated, Reason::LockLost, Outcome::NotApplied),
-            (CallKind::Deduplicated, Reason::ResponseLost, Outcome::NotApplied),
-            (CallKind::Deduplicated, Reason::SessionExpired, Outcome::Unknown),
-            (CallKind::Deduplicated, Reason::Restored, Outcome::Unknown),
-            (CallKind::Deduplicated, Reason::RolledBack, Outcome::Unknown),
-            (CallKind::Deduplicated, Reason::PermissionDenied, Outcome::Unknown),
-            (CallKind::Idempotent, Reason::LockLost, Outcome::Unknown),
-            (CallKind::Read, Reason::NoLeader, Outcome::NotApplied),
-        ] {
-            assert_eq!(kind.outcome(Outcome::Unknown, &Error::new(reason, "")), expected, "{kind:?} {reason:?}");
-        }
-    }
-}
+mod tests;

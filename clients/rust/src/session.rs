@@ -48,6 +48,9 @@ impl fmt::Display for Consistency {
 }
 
 /// A position in a cluster's sequence of writes. For causal consistency, send the token to another process as text.
+///
+/// Parsing ignores whitespace around the text. An empty text gives a token that covers nothing, because the other
+/// libraries report that text before their first call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionToken {
     cluster: u64,
@@ -56,8 +59,10 @@ pub struct SessionToken {
 }
 
 impl SessionToken {
+    const EMPTY: SessionToken = SessionToken { cluster: 0, incarnation: 0, index: 0 };
+
     pub(crate) fn of(trailers: &MetadataMap) -> Option<SessionToken> {
-        trailers.get(SESSION)?.to_str().ok()?.parse().ok()
+        trailers.get(SESSION)?.to_str().ok()?.parse().ok().filter(|token| *token != SessionToken::EMPTY)
     }
 }
 
@@ -82,7 +87,9 @@ impl SeenTokens {
 
     /// Adds another client's token. If it is of another cluster, it becomes the first token.
     pub fn adopt(&mut self, token: SessionToken) {
-        self.merge(token, 0);
+        if token != SessionToken::EMPTY {
+            self.merge(token, 0);
+        }
     }
 
     /// Adds the token of a response that includes everything in `included`.
@@ -153,6 +160,9 @@ pub(crate) fn restored() -> Error {
 
 impl fmt::Display for SessionToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == SessionToken::EMPTY {
+            return Ok(());
+        }
         write!(f, "{:x}.{}.{}", self.cluster, self.incarnation, self.index)
     }
 }
@@ -161,6 +171,9 @@ impl FromStr for SessionToken {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<SessionToken, Error> {
+        if text.trim().is_empty() {
+            return Ok(SessionToken::EMPTY);
+        }
         let invalid = || {
             Error::new(Reason::InvalidArgument, format!("session token {text:?}: expected CLUSTER.INCARNATION.INDEX"))
         };

@@ -27,7 +27,9 @@ export function classify({ code, details: text, metadata }: StatusObject): Quora
     const outcome = OUTCOMES.find((known) => known === quorateValue(metadata, "outcome")) ?? "UNKNOWN";
     return new QuorateError(reason, outcome, text, detailsIn(metadata));
   }
-  const row = [...GRPC_JS_ERRORS, ...ERRORS_BY_TEXT].find(([name, part]) => status[name] === code && text.includes(part));
+  const row = [...GRPC_JS_ERRORS, ...ERRORS_BY_TEXT].find(
+    ([name, part]) => status[name] === code && text.includes(part),
+  );
   return new QuorateError(row?.[2] ?? "OTHER", row?.[3] ?? "UNKNOWN", text, detailsIn(metadata));
 }
 

@@ -54,7 +54,7 @@ export class Client extends Keys {
     return this.#session.token;
   }
 
-  /** Makes later reads include everything that another client's token covers. */
+  /** Makes later reads include everything that another client's token covers. An empty token covers nothing. */
   advanceSession(token: string): void {
     this.#session.advance(token);
   }

@@ -28,7 +28,8 @@ export class Session {
     return this.#tokens[0]?.text ?? "";
   }
 
-  advance(token: string): void {
+  advance(given: string): void {
+    const token = typeof given === "string" ? given.trim() : given;
     if (token !== "") this.#tokens = withToken(this.#tokens, parseToken(token), "first");
   }
 

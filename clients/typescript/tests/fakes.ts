@@ -35,6 +35,11 @@ export function refuse(reason: string, outcome: string): Handler {
   return (call) => call.emit("error", { code: grpc.status.UNAVAILABLE, details: "refused", metadata });
 }
 
+/** Returns a handler that fails without trailers. */
+export function fail(code: keyof typeof grpc.status, text: string): Handler {
+  return (call) => call.emit("error", { code: grpc.status[code], details: text });
+}
+
 /** Forwards to a member. After `loseResponse`, it discards the response to the next request that contains "lossy". */
 export async function startRelay(t: TestContext, member: { url: string }) {
   let meanwhile: (() => Promise<unknown>) | undefined;

@@ -1,26 +1,31 @@
 // The outcomes of calls whose attempts fail.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { test, type TestContext } from "node:test";
 
+import type { status } from "@grpc/grpc-js";
 import { type Client, op, type QuorateError } from "@quorate/client";
 
-import { refuse, respond, startFake, startRelay } from "./fakes.js";
+import { fail, refuse, respond, startFake, startRelay } from "./fakes.js";
 import { connectTo, eventually, hold, startParticipants, textOf } from "./rig.js";
 
 const { a } = await startParticipants("a");
 const SESSION = { "quorate-session": "1.1.1" };
 /** A LeaseGrantResponse with the ID 1 and a TTL of 3,600 seconds. */
 const GRANT = "100118901c";
+/** A Transaction in the state COMMITTED. */
+const COMMITTED = "1005";
 const SHARES = [{ participant: "a", operations: [op.put("k", "1")] }];
 
-/** Connects to a server that handles the attempts of writes with `handlers`, one after another. */
+/** Connects to a server that handles the attempts of calls with `handlers`, one after another. */
 async function connectToSequence(t: TestContext, handlers: ReturnType<typeof respond>[]): Promise<Client> {
   const next: ReturnType<typeof respond> = (call) => (handlers.shift() ?? respond())(call);
   const fake = await startFake(t, {
     "/etcdserverpb.Lease/LeaseGrant": respond(GRANT, SESSION),
     "/etcdserverpb.Lease/LeaseKeepAlive": respond(GRANT),
     "/etcdserverpb.Lease/LeaseTimeToLive": respond("", SESSION),
+    "/etcdserverpb.KV/Range": next,
     "/etcdserverpb.KV/Txn": next,
     "/quorate.v1.Register/Write": next,
     "/quorate.v1.Transactions/Execute": next,
@@ -28,36 +33,45 @@ async function connectToSequence(t: TestContext, handlers: ReturnType<typeof res
   return connectTo(t, [fake]);
 }
 
-test("the outcome of a call considers all of its attempts", async (t) => {
-  const put = (client: Client) => client.put("k", "1");
-  const register = (client: Client) => client.writeRegister("k", "1");
-  const execute = (client: Client) => client.execute(SHARES);
-  const repeat = (client: Client) => client.execute(SHARES, { clientId: "earlier" });
-  for (const [call, attempts, expected] of [
-    [put, "NO_LEADER NOT_APPLIED, PERMISSION_DENIED NOT_APPLIED", "PERMISSION_DENIED NOT_APPLIED"],
-    [put, "UNAVAILABLE UNKNOWN, NO_LEADER NOT_APPLIED, PERMISSION_DENIED NOT_APPLIED", "PERMISSION_DENIED UNKNOWN"],
-    [put, "UNAVAILABLE UNKNOWN, SESSION_EXPIRED NOT_APPLIED", "SESSION_EXPIRED UNKNOWN"],
-    [put, "UNAVAILABLE UNKNOWN, NO_SPACE NOT_APPLIED", "NO_SPACE UNKNOWN"],
-    [put, "UNAVAILABLE UNKNOWN, LOCK_LOST NOT_APPLIED", "LOCK_LOST NOT_APPLIED"],
-    [put, "UNAVAILABLE UNKNOWN, NOT_REPLICATED APPLIED", "NOT_REPLICATED APPLIED"],
-    [put, "SESSION_EXPIRED NOT_APPLIED, RATE_LIMITED NOT_APPLIED", "RATE_LIMITED NOT_APPLIED"],
-    [put, "NO_SPACE NOT_APPLIED, UNAVAILABLE UNKNOWN", "UNAVAILABLE UNKNOWN"],
-    [put, "NEW_REASON NEW_OUTCOME", "OTHER UNKNOWN"],
-    [register, "NO_QUORUM NOT_APPLIED, NO_QUORUM UNKNOWN", "NO_QUORUM UNKNOWN"],
-    [execute, "UNSUPPORTED NOT_APPLIED", "UNSUPPORTED NOT_APPLIED"],
-    [execute, "UNAVAILABLE UNKNOWN, LOCK_LOST NOT_APPLIED", "LOCK_LOST UNKNOWN"],
-    [repeat, "UNSUPPORTED NOT_APPLIED", "UNSUPPORTED UNKNOWN"],
-  ] as const) {
-    const handlers = attempts.split(", ").map((attempt) => refuse(...(attempt.split(" ") as [string, string])));
-    const client = await connectToSequence(t, handlers);
-    const found = await call(client).then(
-      () => "success",
-      (error: QuorateError) => `${error.reason} ${error.outcome}`,
+interface RetryCase {
+  name: string;
+  call: string;
+  errors: ({ reason: string; outcome: string } | { code: keyof typeof status; text: string })[];
+  want: { reason?: string; outcome?: string; attempts: number };
+}
+
+const CASES: { retries: RetryCase[]; session_tokens: { text: string; want: string | null }[] } = JSON.parse(
+  readFileSync(new URL("../../retry-cases.json", import.meta.url), "utf8"),
+);
+const CALLS: Record<string, (client: Client) => Promise<unknown>> = {
+  read: (client) => client.get("k"),
+  write: (client) => client.put("k", "1"),
+  register_write: (client) => client.writeRegister("k", "1"),
+  transaction: (client) => client.execute(SHARES),
+  repeated_transaction: (client) => client.execute(SHARES, { clientId: "earlier" }),
+};
+
+for (const { name, call, errors, want } of CASES.retries.filter((one) => one.call !== "keyed_write")) {
+  test(name, async (t) => {
+    const run = CALLS[call] ?? assert.fail(`unknown call ${call}`);
+    const handlers = errors.map((one) => ("code" in one ? fail(one.code, one.text) : refuse(one.reason, one.outcome)));
+    handlers.push(respond(call === "transaction" ? COMMITTED : ""));
+    const found = await run(await connectToSequence(t, handlers)).then(
+      () => ({}),
+      ({ reason, outcome }: QuorateError) => ({ reason, outcome }),
     );
-    assert.deepEqual([found, handlers.length], [expected, 0], attempts);
-    await client.close();
-  }
-});
+    assert.deepEqual({ ...found, attempts: errors.length + 1 - handlers.length }, want);
+  });
+}
+
+for (const { text, want } of CASES.session_tokens) {
+  test(`the session token ${JSON.stringify(text)} is read as in the other libraries`, async (t) => {
+    const client = await connectToSequence(t, []);
+    if (want === null) assert.throws(() => client.advanceSession(text), { reason: "INVALID_ARGUMENT" });
+    else client.advanceSession(text);
+    assert.equal(client.sessionToken, want ?? "");
+  });
+}
 
 test("only a decided commit is a success", async (t) => {
   const [preparing, aborting, committing, commitDecided] = ["1002", "1006", "1004", "3801"];

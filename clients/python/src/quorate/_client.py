@@ -74,7 +74,7 @@ class CoreClient(Keys):
         return self._session.token
 
     def advance_session(self, token: str) -> None:
-        """Make later reads include everything that another client's token covers."""
+        """Make later reads include everything that another client's token covers. An empty token covers nothing."""
         self._session.advance(token)
 
     @opening

@@ -58,7 +58,7 @@ class Session:
         return next((token.text for token in self._tokens), "")
 
     def advance(self, token: str) -> None:
-        if token:
+        if token := token.strip():
             with self._mutex:
                 self._tokens = merged(self._tokens, parse_token(token), is_first=True)
 
