@@ -13,6 +13,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
+
+	"quorate.dev/client/quoratepb"
 )
 
 const (
@@ -29,9 +31,19 @@ const (
 type marker struct {
 	prefix, name string
 	retention    time.Duration
+	value        string // Empty until the call is known.
 }
 
 func (m *marker) key() string { return m.prefix + m.name }
+
+// withMarkerValue returns a channel whose marker has the given value, unless it has no marker or that has a value.
+func (c channel) withMarkerValue(value string) channel {
+	if c.marker != nil && c.marker.value == "" {
+		c.marker = new(*c.marker)
+		c.marker.value = value
+	}
+	return c
+}
 
 // IdempotencyOption changes how an idempotency key is recorded.
 type IdempotencyOption func(*marker)
@@ -48,8 +60,9 @@ func MarkerPrefix(prefix string) IdempotencyOption { return func(m *marker) { m.
 // WithIdempotencyKey returns a view for one write, which takes effect at most once however many clients send it with
 // this key. The write can be a Put, Delete, Txn, Update, Execute or UpdateAcross.
 //
-// A repeat fails with ErrAlreadyApplied and the outcome Applied, even if it has other contents. A false condition, an
-// abort or an update that writes nothing leaves the key unused. The Else branch of a Txn must not write.
+// A repeat fails with ErrAlreadyApplied and the outcome Applied, even if it has other values. A write to other keys
+// fails with ErrInvalidArgument, but all updates count as repeats of each other. A false condition, an abort or an
+// update that writes nothing leaves the key unused. The Else branch of a Txn must not write.
 func (s scoped) WithIdempotencyKey(key string, options ...IdempotencyOption) *Scope {
 	c := s.channel
 	c.marker = &marker{prefix: defaultMarkerPrefix, name: key, retention: defaultRetention}
@@ -78,6 +91,7 @@ func (c channel) writeWithMarker(ctx context.Context, rpc *call) *Error {
 	if anyOp(&pb.TxnRequest{Failure: txn.Failure}, isWrite) {
 		return notApplied(ErrInvalidArgument, "a Txn with an idempotency key has writes in its Else branch: remove them")
 	}
+	c = c.withMarkerValue(digestOfWrites(&quoratepb.Share{Operations: txn.Success}))
 	unmarked := c
 	unmarked.marker = nil
 	var reply pb.TxnResponse
@@ -93,7 +107,7 @@ func (c channel) writeWithMarker(ctx context.Context, rpc *call) *Error {
 	}
 	last := len(reply.Responses) - 1
 	if found := reply.Responses[last].GetResponseRange().GetKvs(); len(found) > 0 {
-		return c.alreadyApplied(ctx, found[0])
+		return c.errKeyUsed(ctx, found[0])
 	}
 	reply.Responses = reply.Responses[:last]
 	copyTxnResponse(rpc.reply, &reply)
@@ -131,7 +145,7 @@ func asTxn(write any) *pb.TxnRequest {
 // the marker, and that of the failure branch reads it.
 func (m *marker) guard(txn *pb.TxnRequest, lease int64) *pb.TxnRequest {
 	key, isAbsent := []byte(m.key()), m.isAbsent()
-	create := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Lease: lease}}}
+	create := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: []byte(m.value), Lease: lease}}}
 	read := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: key}}}
 	return &pb.TxnRequest{
 		Compare: append(slices.Clip(txn.Compare), isAbsent.GetCompare()),
@@ -147,9 +161,14 @@ func (m *marker) isAbsent() clientv3.Cmp {
 // executeWithMarker adds a share that creates the marker in the coordinating cluster. A transaction cannot include a
 // leased key, so the marker gets its lease after the commit.
 func (c channel) executeWithMarker(ctx context.Context, tx Transaction) (*Committed, *Error) {
+	shares, err := encodeShares(ctx, tx.Shares)
+	if err != nil {
+		return nil, err
+	}
+	c = c.withMarkerValue(digestOfWrites(shares...))
 	unmarked := c
 	unmarked.marker = nil
-	tx.Shares = append(slices.Clip(tx.Shares), On("").If(c.marker.isAbsent()).Then(clientv3.OpPut(c.marker.key(), "")))
+	tx.Shares = append(slices.Clip(tx.Shares), On("").If(c.marker.isAbsent()).Then(clientv3.OpPut(c.marker.key(), c.marker.value)))
 	result, err := unmarked.execute(ctx, tx)
 	switch {
 	case err == nil:
@@ -161,7 +180,7 @@ func (c channel) executeWithMarker(ctx context.Context, tx Transaction) (*Commit
 	switch check := c.checkMarker(ctx); {
 	case check == nil:
 		return nil, err
-	case check.Is(ErrAlreadyApplied):
+	case check.Is(ErrAlreadyApplied) || check.Is(ErrInvalidArgument):
 		return nil, check
 	default:
 		return nil, err.withOutcome(Unknown)
@@ -175,14 +194,20 @@ func (c channel) checkMarker(ctx context.Context) *Error {
 	case err != nil:
 		return underCallerKey(classify(err))
 	case len(response.Kvs) > 0:
-		return c.alreadyApplied(ctx, response.Kvs[0])
+		return c.errKeyUsed(ctx, response.Kvs[0])
 	}
 	return nil
 }
 
-func (c channel) alreadyApplied(ctx context.Context, found *mvccpb.KeyValue) *Error {
+// errKeyUsed returns the error for a marker that exists, and makes sure that the marker expires.
+func (c channel) errKeyUsed(ctx context.Context, found *mvccpb.KeyValue) *Error {
 	if found.Lease == 0 { // The client that committed the transaction stopped before it attached a lease.
 		c.attachMarkerLease(ctx)
+	}
+	// The markers of release 0.7 are empty, and match every call.
+	if len(found.Value) > 0 && string(found.Value) != c.marker.value {
+		return notApplied(ErrInvalidArgument, "the idempotency key %q was used at revision %d for an operation on other keys: "+
+			"give each operation its own idempotency key", c.marker.name, found.CreateRevision)
 	}
 	err := notApplied(ErrAlreadyApplied, "a write with the idempotency key %q was applied at revision %d", c.marker.name, found.CreateRevision)
 	return err.withOutcome(Applied).withDetail("revision", strconv.FormatInt(found.CreateRevision, 10))

@@ -66,9 +66,10 @@ func TestIdempotencyKeys(t *testing.T) {
 		equal(t, repeats, len(errs)-1)
 		equal(t, string(stored(t, client, "race").Value), "x")
 		waitFor(t, func() bool { // Each repeat attaches a missing lease.
-			_, err := client.WithIdempotencyKey("race").Put(ctx, "race", "")
+			err := client.WithIdempotencyKey("race").Update(ctx, func(*Tx) error { return nil })
 			return errors.Is(err, ErrAlreadyApplied) && markerLease("_idempotency/race") != 0
 		})
+		equal(t, string(stored(t, client, "_idempotency/race").Value), "update")
 	})
 
 	t.Run("a repeat is recognized if its large response is lost", func(t *testing.T) {

@@ -95,6 +95,17 @@ func (s Share) encode(ctx context.Context) (*quoratepb.Share, error) {
 	return share, cmp.Or(s.err, err)
 }
 
+func encodeShares(ctx context.Context, shares []Share) (encoded []*quoratepb.Share, failure *Error) {
+	for _, share := range shares {
+		one, err := share.encode(ctx)
+		if err != nil {
+			return nil, notApplied(ErrInvalidArgument, "share of %q: %v", share.participant, err)
+		}
+		encoded = append(encoded, one)
+	}
+	return encoded, nil
+}
+
 // Transaction changes several participants atomically.
 type Transaction struct {
 	Shares []Share
@@ -166,17 +177,14 @@ func (c channel) execute(ctx context.Context, tx Transaction) (*Committed, *Erro
 	case c.marker != nil && slices.ContainsFunc(tx.Shares, Share.writes):
 		return c.executeWithMarker(ctx, tx)
 	}
+	shares, err := encodeShares(ctx, tx.Shares)
+	if err != nil {
+		return nil, err
+	}
 	id := cmp.Or(tx.ClientID, uuid.Must(uuid.NewV7()).String())
-	request := &quoratepb.ExecuteRequest{ClientId: id, LockWaitMs: uint64(tx.LockWait.Milliseconds())}
+	request := &quoratepb.ExecuteRequest{ClientId: id, Shares: shares, LockWaitMs: uint64(tx.LockWait.Milliseconds())}
 	if tx.ThreePhase {
 		request.Protocol = quoratepb.Protocol_THREE_PHASE
-	}
-	for _, share := range tx.Shares {
-		encoded, err := share.encode(ctx)
-		if err != nil {
-			return nil, notApplied(ErrInvalidArgument, "share of %q: %v", share.participant, err)
-		}
-		request.Shares = append(request.Shares, encoded)
 	}
 	var result quoratepb.Transaction
 	ctx = metadata.AppendToOutgoingContext(ctx, "allow-committing", "true")

@@ -38,14 +38,14 @@ func (tx *Tx) Delete(key string) { tx.workspace.write("", clientv3.OpDelete(key)
 // Update fails with ErrConflict if the conflicts last until shortly before the deadline, or for the client's timeout.
 // It never calls change again after a commit with an Unknown outcome.
 func (s scoped) Update(ctx context.Context, change func(*Tx) error) error {
-	c := s.channel
+	c := s.channel.withMarkerValue(updateMarkerValue)
 	return c.rerunOnConflict(ctx, func() (conflict *Error, err error) {
 		w := newWorkspace(c.snapshotReader(ctx))
 		if c.marker != nil {
 			if found, failure := w.read("", c.marker.key()); failure != nil {
 				return nil, underCallerKey(failure)
 			} else if found != nil {
-				return nil, c.alreadyApplied(ctx, found)
+				return nil, c.errKeyUsed(ctx, found)
 			}
 		}
 		err = change(&Tx{w})

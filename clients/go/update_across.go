@@ -70,7 +70,7 @@ func (tx *AcrossTx) transaction(commits bool) Transaction {
 // coordinator. It calls change again after a conflict or another retryable abort, and returns any other abort, such as
 // a failed statement. If change writes nothing, the result has no participants.
 func (s scoped) UpdateAcross(ctx context.Context, change func(*AcrossTx) error) (*Committed, error) {
-	c := s.channel
+	c := s.channel.withMarkerValue(updateMarkerValue)
 	var result *Committed
 	err := c.rerunOnConflict(ctx, func() (conflict *Error, err error) {
 		if c.marker != nil {

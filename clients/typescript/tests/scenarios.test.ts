@@ -43,6 +43,7 @@ interface Step {
 const OTHER_FEATURES = [
   "interceptors see unary and streaming calls",
   "an idempotency key applies one write",
+  "an idempotency key that was used for other keys is refused",
   "an idempotency key applies one transaction across clusters",
   "a scan reads every page at one revision",
   "a cache never shows half a transaction",

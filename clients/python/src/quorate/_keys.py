@@ -63,14 +63,15 @@ class Keys:
     ) -> AnyKeys:
         """Return a view that applies at most one write under `key`, such as an order number, across all processes.
 
-        For at least `retention` seconds, a repeat raises AppliedError with reason ALREADY_APPLIED, whatever it writes.
+        For at least `retention` seconds, a repeat raises AppliedError with reason ALREADY_APPLIED, whatever its values.
+        A write to other keys is refused with reason INVALID_ARGUMENT, but all updates count as repeats of each other.
         A false condition or an abort does not use the key up. The record is stored at `prefix + key`.
         """
         if not key:
             raise ValueError("the idempotency key is empty: pass a value that identifies the operation")
         if not 1 <= retention < math.inf:
             raise ValueError(f"retention is {retention}: pass at least one second")
-        return self._view(self._store, Marker(to_bytes(prefix, "prefix") + to_bytes(key), retention))
+        return self._view(self._store, Marker(to_bytes(prefix, "prefix"), to_bytes(key), retention))
 
     async def get(
         self, key: Data, *, consistency: str = "linearizable", revision: int = 0, timeout: float | None = None

@@ -11,6 +11,7 @@ from . import op
 from ._encoding import Data, to_bytes
 from ._errors import AbortKind, AppliedError, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
 from ._idempotency import Marker
+from ._marker_value import UPDATE
 from ._proto.kv_pb2 import Compare, RangeRequest, TxnRequest
 from ._proto.mvcc_pb2 import KeyValue
 from ._proto.transactions_pb2 import ExecuteRequest
@@ -33,7 +34,9 @@ class Attempt(ABC):
     """The reads and the buffered writes of one run of the function."""
 
     def __init__(self, store: Store, marker: Marker | None, timeout: float | None) -> None:
-        self._store, self._marker, self._timeout = store, marker, timeout
+        self._store = store
+        self._marker = marker.with_value(UPDATE) if marker else None
+        self._timeout = timeout
         self._reads: dict[Place, KeyValue | None] = {}
         self._writes: dict[Place, bytes | None] = {}
         self._calls: list[tuple[str, str, tuple[object, ...]]] = []
