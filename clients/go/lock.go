@@ -53,7 +53,7 @@ func Shared() LockOption { return func(r *lockRequest) { r.isShared = true } }
 func Permits(count int) LockOption { return func(r *lockRequest) { r.permits = &count } }
 
 // WaitAtMost gives up with ErrLockBusy if the lock is still held after wait. If the cluster does not respond, the
-// call fails with another reason one second later.
+// call fails with another reason one second later, but not before three seconds have passed.
 func WaitAtMost(wait time.Duration) LockOption { return func(r *lockRequest) { r.wait = &wait } }
 
 // WithLock acquires the named lock, and calls work in its scope as [Lock.Run] does. Writes in the scope are fenced, and

@@ -18,6 +18,8 @@ const (
 	maxPermits     = 1000
 	// busyReportTime is the time allowed for learning that a lock is busy.
 	busyReportTime = time.Second
+	// minAnswerTime is the least time allowed for an acquisition with a limited wait, which needs two writes.
+	minAnswerTime = 3 * time.Second
 )
 
 // lockRequest describes one acquisition. A nil field is an option that the caller did not give.
@@ -33,7 +35,7 @@ type lockRequest struct {
 func (r lockRequest) validate() *Error {
 	switch {
 	case r.name == "" || r.ttl < 0:
-		return notApplied(ErrInvalidArgument, "lock %q with TTL %v: set a name and a positive TTL", r.name, r.ttl)
+		return notApplied(ErrInvalidArgument, "lock %q with TTL %v: set a name, and a TTL of zero or more", r.name, r.ttl)
 	case r.permits != nil && r.isShared:
 		return notApplied(ErrInvalidArgument, "lock %q: pass either Shared or Permits, not both", r.name)
 	case r.permits != nil && (*r.permits < 1 || *r.permits > maxPermits):
@@ -87,7 +89,7 @@ func (c *Client) acquire(ctx context.Context, r lockRequest) (*Lock, error) {
 		if *r.wait == 0 {
 			ctx, cancel = c.withTimeout(ctx)
 		} else {
-			ctx, cancel = context.WithDeadline(ctx, giveUp.Add(busyReportTime))
+			ctx, cancel = context.WithTimeout(ctx, max(time.Until(giveUp.Add(busyReportTime)), minAnswerTime))
 		}
 		defer cancel()
 	}

@@ -119,7 +119,12 @@ func TestLockKinds(t *testing.T) {
 		equal(t, held.Token(), stored(t, client, held.Key()).CreateRevision)
 	})
 
+	t.Run("a TTL of zero means ten seconds", func(t *testing.T) {
+		equal(t, must(client.Lock(ctx, "default", 0)).lease.ttl, 10*time.Second)
+	})
+
 	t.Run("invalid options are refused", func(t *testing.T) {
+		fails(t, errorOf(client.Lock(ctx, "invalid", -time.Second)), ErrInvalidArgument, NotApplied)
 		for _, options := range [][]LockOption{{Permits(0)}, {Permits(1001)}, {Shared(), Permits(2)}, {WaitAtMost(-1)}} {
 			fails(t, errorOf(client.Acquire(ctx, "invalid", 0, options...)), ErrInvalidArgument, NotApplied)
 		}
@@ -146,4 +151,19 @@ func TestLockKinds(t *testing.T) {
 		m.kill()
 		fails(t, errorOf(client.Lock(within(t, 300*time.Millisecond), "held", 0)), ErrUnavailable, NotApplied)
 	})
+
+	t.Run("a short wait allows three seconds for the answer", func(t *testing.T) {
+		start := time.Now()
+		fails(t, errorOf(client.Acquire(ctx, "held", 0, WaitAtMost(time.Millisecond))), ErrUnavailable, NotApplied)
+		equal(t, time.Since(start) >= 3*time.Second, true)
+	})
+}
+
+func TestFailedReleaseIsAnErrorOnlyOutsideAScope(t *testing.T) {
+	t.Parallel()
+	m := startMember(t)
+	client := connectWith(t, Config{Endpoints: []string{m.url}, Timeout: 3 * time.Second})
+	held := must(client.Lock(t.Context(), "held", longTTL))
+	check(client.WithLock(t.Context(), "scope", longTTL, func(context.Context, *Lock) error { m.kill(); return nil }))
+	equal(t, errors.Is(held.Release(), ErrUnavailable), true)
 }

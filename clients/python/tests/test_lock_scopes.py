@@ -128,7 +128,7 @@ def test_a_block_reports_a_loss_without_hiding_its_own_error(quorate_client: Cli
         assert lock.lost.wait(60)
         lock.release()
     with client.lock("lock", ttl=TTL) as lock:
-        assert lock.release()
+        lock.release()
         with fails(Reason.LOCK_LOST, match="was released"):
             client.put("k", "")
 
@@ -341,6 +341,6 @@ def test_a_failed_release_is_reported(cluster: Cluster, connect: Connect, caplog
     held = client.lock("held", ttl=TTL)
     with client.lock("block", ttl=TTL):
         member.kill()
-    assert held.release() is False
-    for name in "block", "held":
-        assert f"could not release the lock '{name}'" in caplog.text
+    assert "could not release the lock 'block'" in caplog.text
+    with fails(Reason.UNAVAILABLE, quorate.QuorateError, match="could not release the lock 'held'"):
+        held.release()

@@ -1,10 +1,11 @@
 """Locks, elections and the end of blocking calls."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import fails, wait_for
-from quorate import NotAppliedError, Reason, op
+from quorate import Client, NotAppliedError, Reason, op, testing
 from quorate._lease import Renewer
 
 
@@ -52,6 +53,22 @@ def test_a_lock_outlasts_a_refused_renewal(cluster, connect, monkeypatch):
     monkeypatch.setattr(Renewer, "_renew", refuse_once)
     wait_for(lambda: renewals or lock.lost.is_set())
     assert not lock.lost.is_set()
+
+
+def test_a_ttl_of_zero_means_ten_seconds(quorate_client: Client) -> None:
+    with quorate_client.lock("lock", ttl=0) as lock:
+        assert lock._core._grant.lease.ttl == 10
+    with pytest.raises(ValueError, match="ttl is -1"):
+        quorate_client.lock("lock", ttl=-1)
+
+
+def test_a_short_wait_allows_three_seconds_for_the_answer(quorate_member: testing.Member) -> None:
+    with quorate_member.client() as client:
+        quorate_member.stop()
+        start = time.monotonic()
+        with fails(Reason.UNAVAILABLE):
+            client.lock("lock", timeout=0.001)
+        assert time.monotonic() - start > 2.9
 
 
 def test_elections(cluster, connect):

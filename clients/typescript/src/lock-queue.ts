@@ -17,11 +17,13 @@ const DEFAULT_TTL_SECONDS = 10;
 const MAX_PERMITS = 1_000;
 /** How long after the end of the wait the member's LOCK_BUSY may arrive. A longer delay counts as an outage. */
 const BUSY_GRACE_MS = 1_000;
+/** The least time allowed for an acquisition with a timed wait, which needs two writes. */
+const MIN_ANSWER_MS = 3_000;
 /** How long a waiter that gives up waits for the revocation of its lease. */
 const ABANDON_TIMEOUT_MS = 1_000;
 
 export interface CampaignOptions {
-  /** If this process stops, the lock is released after this time. The default is 10. */
+  /** If this process stops, the lock is released after this time. 0 or no value means 10. */
   ttlSeconds?: number;
   /**
    * How long to wait for other holders before failing with LOCK_BUSY: 0 not at all, and Infinity for as long as the
@@ -56,10 +58,10 @@ export async function acquire(session: Session, contender: Contender): Promise<G
   const { timeoutMs } = session.connection;
   const { name, signal, waitMs = timeoutMs } = contender;
   if (name.length === 0) throw invalidArgument('name is empty: pass a name such as "orders/lock"');
-  const ttlSeconds = checkInteger("ttlSeconds", contender.ttlSeconds ?? DEFAULT_TTL_SECONDS, 1);
+  const ttlSeconds = checkInteger("ttlSeconds", contender.ttlSeconds ?? 0, 0) || DEFAULT_TTL_SECONDS;
   const headers = { ...REQUIRE_LEADER, ...limitHeader(contender) };
   const queued = new Deadline(waitMs === Infinity ? waitMs : checkInteger("waitMs", waitMs, 0, MAX_DELAY_MS));
-  const deadline = new Deadline(waitMs === 0 ? timeoutMs : waitMs + BUSY_GRACE_MS);
+  const deadline = new Deadline(waitMs === 0 ? timeoutMs : Math.max(waitMs + BUSY_GRACE_MS, MIN_ANSWER_MS));
   for (;;) {
     let lease: Lease | undefined;
     try {

@@ -158,7 +158,7 @@ test("a mistaken argument is refused by name, and nothing is written", async (t)
     [() => client.writeRegister("mistake", "1", untyped({ replication })), /no option replication/],
     [() => client.get("mistake", untyped({ replication })), /no option replication/],
     [() => client.lock("mistake", untyped(undefined)), /pass a function/],
-    [() => client.lock("mistake", () => 1, { ttlSeconds: 0 }), /ttlSeconds is 0/],
+    [() => client.lock("mistake", () => 1, { ttlSeconds: -1 }), /ttlSeconds is -1/],
     [() => client.lock("mistake", () => 1, { shared: true, permits: 2 }), /either shared or permits/],
     [async () => client.withFence(""), /fence is ''/],
     [async () => client.withFence(untyped(undefined)), /fence is undefined/],

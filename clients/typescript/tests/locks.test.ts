@@ -237,6 +237,25 @@ test("a restore ends a scope, although the backup contains the lock's key", asyn
   assert.equal(await client.get("k"), undefined);
 });
 
+test("a TTL of zero means ten seconds", async (t) => {
+  const client = await connectTo(t, [a]);
+  const { lock } = await hold(client, "zero/lock", { ttlSeconds: 0 });
+  const { lease } = (await client.get(lock.key)) ?? assert.fail("no key");
+  assert.equal(JSON.parse(await a.ctl(`lease timetolive ${lease.toString(16)} -w json`, a.url)).granted_ttl, 10);
+});
+
+test("a short wait allows three seconds for the answer", async (t) => {
+  const [member] = await startCluster(1);
+  const client = await connectTo(t, [member]);
+  await member.kill();
+  const started = performance.now();
+  await assert.rejects(
+    client.lock("lock", () => assert.fail(), { waitMs: 1 }),
+    { reason: "UNAVAILABLE" },
+  );
+  assert.ok(performance.now() - started > 2_900);
+});
+
 test("a cancelled wait leaves the queue", async (t) => {
   const client = await connectTo(t, [a]);
   await hold(client, "cancel/lock");

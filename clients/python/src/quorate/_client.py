@@ -89,10 +89,10 @@ class CoreClient(Keys):
         """Wait for a lock, by default without a limit. Locks are granted in order of arrival, and are not reentrant.
 
         Any number of `shared` holders exclude the other kinds. With `permits`, the lock is a semaphore for that many
-        holders. If this process stops, the lock is released after `ttl` seconds.
+        holders. If this process stops, the lock is released after `ttl` seconds. A `ttl` of 0 means 10.
 
         At the timeout, the error has reason LOCK_BUSY and a `blocking_key`. If the cluster does not answer, the error
-        comes up to two seconds later and has another reason.
+        has another reason. It comes up to two seconds later, or after three to four seconds if the timeout is shorter.
         """
         request, limit = LockRequest(name=to_bytes(name, "name")), limit_header(shared=shared, permits=permits)
         return Lock(self._store, self._marker, await acquire(self._store, request, ttl, Wait.up_to(timeout), limit))

@@ -7,7 +7,7 @@ from functools import partial
 from typing import cast
 
 from ._connection import Connection, Route
-from ._errors import NotAppliedError, QuorateError, Reason, closed_error
+from ._errors import NotAppliedError, QuorateError, Reason, closed_error, with_outcome
 from ._proto import lease_pb2 as pb
 from ._retry import MAX_BACKOFF, MIN_BACKOFF, REQUIRE_LEADER, Call, Deadline, Safety, retry, send
 from ._runtime import log, on_drop
@@ -31,7 +31,8 @@ class Renewer:
         """An object that must not be garbage collected while the lease is being renewed."""
         self.is_revoked = False
         """Whether a member has confirmed that the lease is gone."""
-        self.revocation_failure = "the client is closed or cannot be used here"
+        message = "the client is closed or cannot be used here"
+        self.revocation_failure: QuorateError = NotAppliedError(Reason.CONFIGURATION, message)
         """Why the last revocation failed. The initial value applies if it could not be started."""
         self._connection, self._registry = connection, registry
         self._grant_ended = connection.runtime.signal()
@@ -88,7 +89,7 @@ class Renewer:
                 self.is_revoked = True
         except QuorateError as error:
             self.is_revoked |= error.reason is Reason.LEASE_NOT_FOUND
-            self.revocation_failure = str(error)
+            self.revocation_failure = with_outcome(error, error.outcome)  # The copy has no traceback to keep alive.
         finally:
             self._registry.discard(self)
 

@@ -31,6 +31,9 @@ AnyLock = TypeVar("AnyLock", bound="Lock")
 ABANDON_TIMEOUT = 1.0
 # How long after the end of a timed wait the member's LOCK_BUSY may arrive. A longer delay counts as an outage.
 BUSY_GRACE = 1.0
+# The least time allowed for an acquisition with a timed wait, which needs two writes.
+MIN_ANSWER_TIME = 3.0
+DEFAULT_TTL = 10
 MAX_PERMITS = 1000
 
 
@@ -91,23 +94,23 @@ class Lock(Keys):
         on_drop(grant, partial(_release_dropped, grant.lease, grant.key))
         grant.lease.runtime.spawn("quorate-lock", partial(_monitor_key, Store(store.session), grant.lease, grant.key))
 
-    async def release(self) -> bool:
-        """Give up the lock, and return whether the cluster confirmed that.
+    async def release(self) -> None:
+        """Give up the lock. If the cluster does not confirm that, raise an error; the lock expires after its TTL."""
+        if failure := await self._release(None):
+            raise failure
 
-        If it did not, this logs a warning, and the lock expires after its TTL.
-        """
-        return await self._release(None)
-
-    async def _release(self, timeout: float | None) -> bool:
+    async def _release(self, timeout: float | None) -> QuorateError | None:
+        """Give up the lock, and return an error unless the cluster has confirmed that."""
         lease = self._grant.lease
         if not self._holder.is_released:
             self._holder.was_lost = lease.may_have_ended
         self._holder.is_released = True
         await lease.revoke(timeout)
-        if not lease.is_revoked:
-            message = "could not release the lock %r, which expires within %d seconds: %s"
-            log.warning(message, self._fence.lock_name, lease.ttl, lease.revocation_failure)
-        return lease.is_revoked
+        if lease.is_revoked:
+            return None
+        failure = lease.revocation_failure
+        problem = f"could not release the lock {self._fence.lock_name!r}, which expires within {lease.ttl} seconds"
+        return type(failure)(failure.reason, f"{problem}: {failure.message}")
 
     async def _is_lost(self, deadline: Deadline) -> bool:
         """Return whether the lease may have ended, or a member confirms that the lock's key is gone or was restored."""
@@ -142,7 +145,8 @@ class Lock(Keys):
             try:
                 is_lost = needs_check and await self._is_lost(deadline)
             finally:
-                await self._release(max(deadline.left, ABANDON_TIMEOUT))
+                if failure := await self._release(max(deadline.left, ABANDON_TIMEOUT)):
+                    log.warning("%s", failure)
         if is_lost:
             problem = f"the lock {self._fence.lock_name!r} was lost before its block ended"
             remedy = "acquire it again and reread your data; earlier writes of the block remain"
@@ -179,7 +183,8 @@ class Wait:
     @staticmethod
     def up_to(timeout: float | None) -> "Wait":
         queued = deadline_for(timeout, math.inf)
-        return Wait(None if queued.timeout is None else queued, Deadline(queued.left + BUSY_GRACE))
+        overall = Deadline(max(queued.left + BUSY_GRACE, MIN_ANSWER_TIME))
+        return Wait(None if queued.timeout is None else queued, overall)
 
     @staticmethod
     def none(overall: Deadline) -> "Wait":
@@ -202,7 +207,11 @@ async def acquire(
     """Wait in the queue, and join it again if the lease expires meanwhile."""
     if not request.name:
         raise ValueError("name is empty: locks and elections need one")
-    session, request.name = store.session, store.prefix + request.name
+    if not 0 <= ttl < math.inf:
+        raise ValueError(f"ttl is {ttl}: pass a positive number of seconds, or 0 for the default of {DEFAULT_TTL}")
+    ttl = ttl or DEFAULT_TTL
+    session = store.session
+    request.name = store.prefix + request.name
     while True:
         lease = await session.leases.grant(ttl, Deadline(min(wait.overall.left, session.connection.timeout)))
         request.lease = lease.id
