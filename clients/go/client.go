@@ -62,7 +62,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 	c := &Client{conn: &connection{config: config}, pool: sessionPool{granting: make(chan struct{}, 1)}}
 	c.scoped = scoped{channel{Client: c}}
 	if config.fence != "" {
-		c.channel.fences = &fences{{text: config.fence}}
+		c.channel.fences = new(splitFences(config.fence))
 	}
 	c.markerLeases = markerLeases{mutex: make(chan struct{}, 1), byRetention: map[time.Duration]*markerLease{}}
 	c.conn.ctx, c.cancel = context.WithCancel(context.Background())

@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 const optOut = "to write without a fence, use the client's method WithoutFence"
@@ -65,11 +64,16 @@ func (f fence) lockName() string {
 
 func (f fence) isReleased() bool { return f.holder != nil && f.holder.isReleased.Load() }
 
-// fences lists the outermost lock first.
-//
-// A member accepts one fence, in a header. A Txn carries the others as compares of their keys' create revisions. That is
-// exact because a granted lock is held for as long as its key exists, and the header shows that no restore intervened.
+// fences lists the outermost lock first. A member applies a write only if all of them hold.
 type fences []fence
+
+// splitFences returns the fences of a list that is separated by commas. Members check their form.
+func splitFences(list string) (all fences) {
+	for text := range strings.SplitSeq(list, ",") {
+		all = append(all, fence{text: strings.TrimSpace(text)})
+	}
+	return all
+}
 
 // plus returns the fences of both lists. It omits repeated fences, and released locks that were acquired again, as by a
 // goroutine that outlived a scope.
@@ -95,22 +99,24 @@ func (f fences) lockNames() string {
 	return strings.Join(names, ", ")
 }
 
-// innermost returns the last fence, if there is one.
-func (f fences) innermost() fences { return f[max(len(f)-1, 0):] }
-
-// header returns the header of the last fence.
 func (f fences) header() []string {
 	if len(f) == 0 {
 		return nil
 	}
-	return []string{"quorate-fence", f[len(f)-1].text}
+	var texts []string
+	for _, one := range f {
+		texts = append(texts, one.text)
+	}
+	return []string{"quorate-fence", strings.Join(texts, ",")}
 }
 
-// reportLost ends the lock of the last fence, after a member has rejected its header.
+// reportLost ends the innermost lock that this process holds, after a member has rejected the fences. The member does
+// not say which fence failed, but that lock can write nothing any more.
 func (f fences) reportLost(cause *Error) {
-	for _, last := range f.innermost() {
-		if last.holder != nil {
-			last.holder.client.lose(last.holder.lease, cause)
+	for _, one := range slices.Backward(f) {
+		if one.holder != nil {
+			one.holder.client.lose(one.holder.lease, cause)
+			return
 		}
 	}
 }
@@ -137,10 +143,7 @@ func (c channel) ownFences() fences {
 
 // fencesFor returns the fences that a request must carry. One that only reads is not affected by the caller's scope.
 func (c channel) fencesFor(ctx context.Context, hasWrites bool) fences {
-	switch {
-	case !hasWrites:
-		return c.ownFences().innermost()
-	case c.ignoresScope:
+	if !hasWrites || c.ignoresScope {
 		return c.ownFences()
 	}
 	var enclosing fences
@@ -197,79 +200,14 @@ func (c *Client) writeFenced(ctx context.Context, rpc *call, all fences) *Error 
 		return err
 	}
 	rpc.headers = writeHeaders(ctx, all)
-	if len(all) <= 1 {
-		err := c.writeOnce(ctx, rpc)
-		all.reportIfRejected(ctx, err)
-		return err
-	}
-	original := asTxn(rpc.request)
-	request, err := all.addCompares(original)
-	if err != nil {
-		return err
-	}
-	reply := &pb.TxnResponse{}
-	txn := &call{method: pb.KV_Txn_FullMethodName, request: request, reply: reply, headers: rpc.headers, options: rpc.options}
-	err = c.writeOnce(ctx, txn)
-	rpc.trailer = txn.trailer
-	if err != nil {
-		all.reportIfRejected(ctx, err)
-		return withOutcomeOfBranch(original, err)
-	}
-	if !reply.Succeeded {
-		otherwise := reply.Responses[0].GetResponseTxn()
-		if !otherwise.GetSucceeded() {
-			return notApplied(ErrLockLost, "an enclosing lock (%s) is no longer held: acquire the locks again and "+
-				"reread your data", all[:len(all)-1].lockNames())
-		}
-		reply.Responses = otherwise.Responses
-	}
-	copyTxnResponse(rpc.reply, reply)
-	return nil
+	err := c.writeOnce(ctx, rpc)
+	all.reportIfRejected(ctx, err)
+	return err
 }
 
-// addCompares returns a Txn that runs neither branch of txn unless all fences hold. The last is left to the header.
-func (f fences) addCompares(txn *pb.TxnRequest) (*pb.TxnRequest, *Error) {
-	last, err := f[len(f)-1].parse()
-	if err != nil {
-		return nil, err
-	}
-	var held []*pb.Compare
-	for _, outer := range f[:len(f)-1] {
-		parts, err := outer.parse()
-		if err != nil {
-			return nil, err
-		}
-		// A restore can bring back the key of a lost lock, and members check only the incarnation in the header.
-		if parts.incarnation != last.incarnation {
-			return nil, notApplied(ErrRestored, "the cluster was restored between the grants of the locks %s: acquire them again", f.lockNames())
-		}
-		compare := clientv3.Compare(clientv3.CreateRevision(parts.key), "=", parts.token)
-		held = append(held, compare.GetCompare())
-	}
-	otherwise := &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: &pb.TxnRequest{Compare: held, Success: txn.Failure}}}
-	return &pb.TxnRequest{Compare: slices.Concat(held, txn.Compare), Success: txn.Success, Failure: []*pb.RequestOp{otherwise}}, nil
-}
-
-// withOutcomeOfBranch corrects the outcome of a Txn whose compares include fences. If one of those is false, neither
-// branch runs.
-func withOutcomeOfBranch(txn *pb.TxnRequest, err *Error) *Error {
-	if succeeded, known := err.Succeeded(); err.Outcome != Applied || !known || succeeded {
-		return err
-	}
-	if anyOp(&pb.TxnRequest{Failure: txn.Failure}, isWrite) {
-		return err.withOutcome(Unknown)
-	}
-	return err.withOutcome(NotApplied)
-}
-
-// executeFenced sends a transaction across clusters. It cannot compare lock keys, which have leases, so it can carry
-// only one fence. A released lock is left for the coordinator to refuse, because a repeat must learn the outcome of the
-// first call.
+// executeFenced sends a transaction across clusters that commits only if all fences hold. A released lock is left for
+// the coordinator to refuse, because a repeat must learn the outcome of the first call.
 func (c *Client) executeFenced(ctx context.Context, s safety, rpc *call, all fences) *Error {
-	if len(all) > 1 {
-		return notApplied(ErrInvalidArgument, "a transaction across clusters can carry one fence, but is inside the locks %s: "+
-			"use one lock, or choose one with client.WithoutFence().WithFence(lock.Fence())", all.lockNames())
-	}
 	if err := c.requireSameCluster(ctx, all); err != nil {
 		return err
 	}

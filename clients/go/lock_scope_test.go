@@ -158,7 +158,7 @@ func TestLockScopes(t *testing.T) {
 	for broken := range 2 {
 		t.Run(fmt.Sprint("nested locks all count: lock ", broken, " is lost"), func(t *testing.T) {
 			isFalse := clientv3.Compare(clientv3.Value("k"), "=", "other")
-			locks := []*Lock{must(client.Lock(outside, "a é%+", longTTL)), must(client.Lock(outside, "b", longTTL))}
+			locks := []*Lock{must(client.Lock(outside, "a, é%+", longTTL)), must(client.Lock(outside, "b", longTTL))}
 			inner := func(ctx context.Context) error {
 				ctx = context.WithoutCancel(ctx)
 				equal(t, must(client.Put(ctx, "k", "")).Header.Revision, stored(t, client, "k").ModRevision)
@@ -169,23 +169,39 @@ func TestLockScopes(t *testing.T) {
 				once := client.WithIdempotencyKey(uuid.NewString())
 				must(once.Put(ctx, "once", ""))
 				fails(t, errorOf(once.Put(ctx, "once", "")), ErrAlreadyApplied, Applied)
-				fails(t, errorOf(client.Execute(ctx, across)), ErrInvalidArgument, NotApplied)
+				must(client.Execute(ctx, Transaction{Shares: []Share{On("a").Then(clientv3.OpPut("across", ""))}}))
 				breakLock(t, client, locks[broken])
 				for _, err := range []error{
 					errorOf(client.Put(ctx, "k", "stale")),
 					errorOf(client.Delete(ctx, "k")),
+					errorOf(client.Execute(ctx, across)),
 					errorOf(client.Txn(ctx).If(isFalse).Else(put).Commit()),
 					client.Update(ctx, func(tx *Tx) error { tx.Put("k", "stale"); return nil }),
 					inGoroutine(func() error { return errorOf(locks[1].Put(outside, "k", "stale")) }),
 				} {
 					fails(t, err, ErrLockLost, NotApplied)
 				}
+				equal(t, locks[0].lease.ctx.Err(), nil)
+				equal(t, locks[1].lease.ctx.Err(), context.Canceled)
 				return nil
 			}
 			fails(t, locks[0].Run(outside, func(context.Context) error { return locks[1].Run(outside, inner) }), ErrLockLost, Unknown)
 			equal(t, string(stored(t, client, "k").Value), "held")
 		})
 	}
+
+	t.Run("a list of fences applies to the innermost lock of this process", func(t *testing.T) {
+		first := must(other.Lock(outside, "first", longTTL))
+		second := must(other.Lock(outside, "second", longTTL))
+		worker := client.WithFence(first.Fence() + "," + second.Fence() + "\n")
+		fails(t, client.WithLock(outside, "own", longTTL, func(ctx context.Context, own *Lock) error {
+			must(worker.Put(ctx, "k", ""))
+			check(first.Release())
+			fails(t, errorOf(worker.Put(ctx, "k", "stale")), ErrLockLost, NotApplied)
+			equal(t, own.lease.ctx.Err(), context.Canceled)
+			return nil
+		}), ErrLockLost, Unknown)
+	})
 
 	t.Run("a context that outlives its scope cannot write", func(t *testing.T) {
 		var late context.Context
@@ -212,10 +228,10 @@ func TestLockScopes(t *testing.T) {
 	t.Run("a restore ends a scope although it restores the key", func(t *testing.T) {
 		fails(t, client.WithLock(outside, "outer", longTTL, func(context.Context, *Lock) error {
 			m.restore()
-			check(client.WithLock(outside, "inner", longTTL, func(ctx context.Context, _ *Lock) error {
+			fails(t, client.WithLock(outside, "inner", longTTL, func(ctx context.Context, _ *Lock) error {
 				fails(t, errorOf(client.Put(ctx, "k", "stale")), ErrRestored, NotApplied)
 				return nil
-			}))
+			}), ErrLockLost, Unknown)
 			return nil
 		}), ErrLockLost, Unknown)
 	})

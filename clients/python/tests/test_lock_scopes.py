@@ -134,12 +134,14 @@ def test_a_block_reports_a_loss_without_hiding_its_own_error(quorate_client: Cli
 
 
 @pytest.mark.parametrize("broken", [0, 1, 2])
-def test_nested_locks_all_count(quorate_client: Client, broken: int) -> None:
-    client = quorate_client
+def test_nested_locks_all_count(cluster: Cluster, connect: Connect, broken: int) -> None:
+    (member,) = cluster()
+    member.configure("participant/a", member.url)
+    client = connect(member)
     app = client.namespace("app/")
     false = [op.value("k", "==", "other")]
     with ThreadPoolExecutor() as pool, ends_lost(), ExitStack() as stack:
-        locks = [stack.enter_context(client.lock(name, ttl=TTL)) for name in ("a é%", "b", "c")]
+        locks = [stack.enter_context(client.lock(name, ttl=TTL)) for name in ("a, é%", "b", "c")]
         app.put("k", "")
         assert app.delete("k").deleted == 1
         result = app.txn(when=false, otherwise=[op.put("k", "held"), op.get("k")])
@@ -147,8 +149,7 @@ def test_nested_locks_all_count(quorate_client: Client, broken: int) -> None:
         app.with_idempotency_key("first").put("once", "")
         with fails(Reason.ALREADY_APPLIED, quorate.AppliedError):
             app.with_idempotency_key("first").put("once", "")
-        with fails(Reason.INVALID_ARGUMENT, match="can carry one fence"):
-            client.execute(Share("a", op.put("k", "")))
+        client.execute(Share("a", op.put("k", "")))
         break_lock(client, locks[broken])
         for write in (
             lambda: app.put("k", "stale"),
@@ -156,9 +157,11 @@ def test_nested_locks_all_count(quorate_client: Client, broken: int) -> None:
             lambda: app.txn(when=false, otherwise=[op.put("k", "stale")]),
             lambda: app.update(lambda update: update.put("k", "stale")),
             lambda: app.with_idempotency_key("second").put("k", "stale"),
+            lambda: client.execute(Share("a", op.put("app/k", "stale"))),
         ):
             with fails(Reason.LOCK_LOST):
                 write()
+        assert [lock.lost.is_set() for lock in locks] == [False, False, True]
         with quorate.without_fence(), fails(Reason.LOCK_LOST):
             pool.submit(locks[-1].put, "app/k", "stale").result()
     assert app.get("k").value == b"held"
@@ -166,13 +169,16 @@ def test_nested_locks_all_count(quorate_client: Client, broken: int) -> None:
 
 def test_a_lock_adds_to_the_fence_of_another_process(quorate_client: Client) -> None:
     outer = quorate_client.lock("outer", ttl=TTL)
-    worker = quorate_client.with_fence(outer.fence)
-    with worker.lock("inner", ttl=TTL) as inner:
+    middle = quorate_client.lock("middle", ttl=TTL)
+    worker = quorate_client.with_fence(f"{outer.fence},{middle.fence}\n")
+    with ends_lost(), worker.lock("inner", ttl=TTL) as inner:
         inner.put("k", "held")
         outer.release()
         for keys in worker, inner:
             with fails(Reason.LOCK_LOST):
                 keys.put("k", "stale")
+            assert inner.lost.is_set()
+    middle.release()
 
 
 def test_what_a_lock_cannot_fence_is_refused(cluster: Cluster, connect: Connect) -> None:
@@ -331,7 +337,7 @@ def test_a_restore_ends_a_block_although_it_restores_the_key(cluster: Cluster, c
     client = connect(member)
     with ends_lost(), client.lock("outer", ttl=TTL):
         member.restore()
-        with client.lock("inner", ttl=TTL), fails(Reason.RESTORED):
+        with ends_lost(), client.lock("inner", ttl=TTL), fails(Reason.RESTORED):
             client.put("k", "stale")
 
 

@@ -43,6 +43,11 @@ export function parseFence(name: string, given: string): Fence {
   return { text, key: percentDecoded(key), incarnation: BigInt(incarnation), token: BigInt(token) };
 }
 
+/** Parses a list of fences that is separated by commas. */
+export function parseFences(name: string, given: string): Fence[] {
+  return (typeof given === "string" ? given.split(",") : [given]).map((one) => parseFence(name, one));
+}
+
 /** Returns the name of a fence's lock. */
 export function lockNameOf({ key }: Fence): Buffer {
   return key.subarray(0, key.lastIndexOf("/"));
@@ -53,7 +58,7 @@ export function fencesInScope(): readonly Fence[] {
   const fences = scopes.getStore();
   if (fences) return fences;
   const inherited = process.env.QUORATE_FENCE;
-  return inherited ? [parseFence("QUORATE_FENCE", inherited)] : [];
+  return inherited ? parseFences("QUORATE_FENCE", inherited) : [];
 }
 
 /** Runs `body`, and every task that it starts, in a scope with exactly these fences. */

@@ -4,7 +4,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 
 import { checkFunction, checkInteger, checkNames, checkPrintable } from "./arguments.js";
 import { type Data, keyRange, type KeyValue, toBytes, toKeyValue } from "./bytes.js";
-import { type Fence, fencesInScope, parseFence } from "./fence.js";
+import { type Fence, fencesInScope, parseFences } from "./fence.js";
 import { KV, type RangeRequestSchema } from "./generated/etcd/etcdserverpb/kv_pb.js";
 import { Register } from "./generated/quorate/v1/register_pb.js";
 import * as op from "./op.js";
@@ -57,9 +57,12 @@ export class Keys {
     this.#fences = fences;
   }
 
-  /** Returns an object whose writes also need the lock with this `Lock.fence`, which another process may hold. */
+  /**
+   * Returns an object whose writes also need the lock with this `Lock.fence`, which another process may hold. Separate
+   * several fences with commas, outermost first.
+   */
   withFence(fence: string): Keys {
-    return new Keys(this.#session, [...this.#fences, parseFence("fence", fence)]);
+    return new Keys(this.#session, [...this.#fences, ...parseFences("fence", fence)]);
   }
 
   /** Reads one key. Returns undefined if it does not exist. */

@@ -6,11 +6,10 @@ import type { Metadata } from "@grpc/grpc-js";
 import { checkInteger, checkNames, checkPrintable } from "./arguments.js";
 import { type KeyValue, toKeyValue } from "./bytes.js";
 import { quorateValue } from "./classify.js";
-import { invalidArgument, type QuorateError, withOutcome } from "./errors.js";
-import type { Fence } from "./fence.js";
+import { invalidArgument } from "./errors.js";
 import * as pb from "./generated/etcd/etcdserverpb/kv_pb.js";
 import type { Headers } from "./link.js";
-import { type Compare, createRevision, type Operation } from "./op.js";
+import type { Compare, Operation } from "./op.js";
 
 /** Runs `operations` if all compares in `when` hold, and `otherwise` if not. */
 export interface Txn {
@@ -77,35 +76,6 @@ export function replicationHeaders(replication: Replication = {}): Headers {
 
 export function hasWrites(operations: readonly Operation[]): boolean {
   return operations.some(({ request }) => request.case !== "requestRange");
-}
-
-/**
- * Makes both branches depend on further fences, because a request has a header for only one. A lock stays held for as
- * long as its key exists, so comparing the key's create revision is equivalent to the header.
- */
-export function withFenceCompares(request: pb.TxnRequest, fences: readonly Fence[]): pb.TxnRequest {
-  const held = fences.map(({ key, token }) => createRevision(key, "==", Number(token)));
-  return create(pb.TxnRequestSchema, {
-    compare: [...held, ...request.compare],
-    success: request.success,
-    failure: [{ request: { case: "requestTxn", value: { compare: held, success: request.failure } } }],
-  });
-}
-
-/** Turns the response to `withFenceCompares` into that of the original request. Returns undefined if a fence failed. */
-export function withoutFenceCompares(response: pb.TxnResponse): pb.TxnResponse | undefined {
-  if (response.succeeded) return response;
-  const nested = response.responses[0]?.response;
-  if (nested?.case !== "responseTxn" || !nested.value.succeeded) return undefined;
-  return { ...response, responses: nested.value.responses };
-}
-
-/** Corrects the outcome of an executed txn by the branch that ran, because a branch without writes applies nothing. */
-export function withOutcomeOfBranch(request: pb.TxnRequest, error: QuorateError): QuorateError {
-  if (error.outcome !== "APPLIED") return error;
-  const { succeeded } = error.details;
-  if (succeeded === undefined && request.compare.length > 0) return withOutcome(error, "UNKNOWN");
-  return hasWrites(succeeded === false ? request.failure : request.success) ? error : withOutcome(error, "NOT_APPLIED");
 }
 
 export function toTxnResult(response: pb.TxnResponse, trailers: Metadata): TxnResult {

@@ -122,6 +122,23 @@ for (const broken of ["outer", "inner"] as const) {
   });
 }
 
+test("a failed list of fences ends the innermost lock of this process", async (t) => {
+  const client = await connectTo(t, [a]);
+  const first = await hold(client, "list/fir,st");
+  const second = await hold(client, "list/second");
+  const worker = client.withFence(`${first.lock.fence},${second.lock.fence}\n`);
+  const body = async (lock: Lock) => {
+    await worker.put("list/k", "held");
+    await first.release();
+    await assert.rejects(worker.execute([{ participant: "a", operations: [op.put("list/k", "stale")] }]), {
+      outcome: "NOT_APPLIED",
+    });
+    assert.ok(lock.signal.aborted);
+  };
+  await expectScopeLost(client.lock("list/own", body, LONG));
+  assert.equal(await textOf(client, "list/k"), "held");
+});
+
 test("a lost outer lock also stops the branch for a false compare", async (t) => {
   const client = await connectTo(t, [a]);
   const outer = await hold(client, "branch/outer");
@@ -151,15 +168,11 @@ test("what a scope cannot fence is refused with a remedy, and withoutFence opts 
         client.lock("refused/lock", () => assert.fail()),
         refused(/wait for itself/),
       );
-      await assert.rejects(
-        client.lock("refused/inner", () => client.execute(shares), LONG),
-        refused(/one fence/),
-      );
       assert.deepEqual([await client.readRegister("refused/r"), await other.get("refused/k")], [undefined, undefined]);
 
       await withoutFence(() => client.writeRegister("refused/r", "1"));
       await withoutFence(() => other.put("refused/k", "1"));
-      await client.lock("refused/inner", () => withoutFence(() => client.withFence(lock.fence).execute(shares)), LONG);
+      await client.lock("refused/inner", () => client.execute(shares), LONG);
       await assert.rejects(
         withoutFence(() => lock.writeRegister("refused/r", "2")),
         refused(/register/),
@@ -228,10 +241,8 @@ test("a restore ends a scope, although the backup contains the lock's key", asyn
   const client = await connectTo(t, [member]);
   const body = async () => {
     await member.wipe(await member.backUp());
-    await assert.rejects(
-      client.lock("restore/inner", () => client.put("k", "stale"), LONG),
-      { reason: "RESTORED" },
-    );
+    const write = () => assert.rejects(client.put("k", "stale"), { reason: "RESTORED" });
+    await expectScopeLost(client.lock("restore/inner", write, LONG));
   };
   await expectScopeLost(client.lock("restore/outer", body, LONG));
   assert.equal(await client.get("k"), undefined);

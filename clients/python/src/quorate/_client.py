@@ -10,7 +10,7 @@ from ._config import Config
 from ._connection import Connection, Route
 from ._encoding import Data, key_range, to_bytes
 from ._errors import TRANSIENT, QuorateError, Reason
-from ._fence import OPT_OUT, Fence, lock_names
+from ._fence import OPT_OUT, lock_names, split_fences
 from ._keys import Keys
 from ._lease import Lease
 from ._lock import Leadership, Lock, Wait, acquire, limit_header
@@ -42,7 +42,7 @@ class CoreClient(Keys):
     def __init__(self, runtime: Runtime, config: Config, timeout: float) -> None:
         deadline_for(timeout, timeout)  # Validates the timeout.
         config = config.with_environment()
-        fences = (Fence(config.fence.strip()),) if config.fence.strip() else ()
+        fences = split_fences(config.fence)
         super().__init__(Store(Session(Connection(runtime, config, timeout)), fences=fences))
 
     async def connect(self) -> None:

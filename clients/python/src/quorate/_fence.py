@@ -1,8 +1,4 @@
-"""Fences, and how one request carries several of them.
-
-A member accepts one fence, in a header. A txn carries the others as compares of their keys' create revisions. That is
-exact because a granted lock is held for as long as its key exists, and the header shows that no restore intervened.
-"""
+"""Fences. A member applies a write only if all fences in its header hold."""
 
 import re
 import weakref
@@ -11,9 +7,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
-from . import op
 from ._errors import NotAppliedError, Reason
-from ._proto.kv_pb2 import RequestOp, TxnRequest, TxnResponse
 from ._runtime import Signal
 from ._session import Session
 
@@ -65,6 +59,11 @@ class Fence:
         return self.holder is not None and self.holder.is_released
 
 
+def split_fences(text: str) -> tuple[Fence, ...]:
+    """Return the fences of a list that is separated by commas. Members check their form."""
+    return tuple(Fence(one.strip()) for one in text.split(",")) if text.strip() else ()
+
+
 def lock_names(fences: Iterable[Fence]) -> str:
     return ", ".join(repr(fence.lock_name) for fence in fences)
 
@@ -80,34 +79,3 @@ def distinct(fences: Iterable[Fence]) -> list[Fence]:
             ]
             kept.append(fence)
     return kept
-
-
-def require_one_fence(fences: Sequence[Fence]) -> None:
-    """Refuse a transaction across clusters with several fences. It cannot compare lock keys, which have leases."""
-    if len(fences) > 1:
-        problem = f"a transaction across clusters can carry one fence, but is inside the locks {lock_names(fences)}"
-        remedy = "use one lock, or choose one with client.without_fence().with_fence(lock.fence)"
-        raise NotAppliedError(Reason.INVALID_ARGUMENT, f"{problem}: {remedy}")
-
-
-def with_fence_compares(request: TxnRequest, fences: Sequence[Fence]) -> TxnRequest:
-    """Return a txn that runs neither branch of `request` unless all fences hold. The last is left to the header."""
-    *compared, last = (fence.parse() for fence in fences)
-    # A restore can bring back the key of a lost lock, and members check only the incarnation in the header.
-    if any(one.incarnation != last.incarnation for one in compared):
-        message = f"the cluster was restored between the grants of the locks {lock_names(fences)}: acquire them again"
-        raise NotAppliedError(Reason.RESTORED, message)
-    held = [op.create_revision(one.key, "==", one.token) for one in compared]
-    otherwise = RequestOp(request_txn=TxnRequest(compare=held, success=request.failure))
-    return TxnRequest(compare=[*held, *request.compare], success=request.success, failure=[otherwise])
-
-
-def without_fence_compares(response: TxnResponse, fences: Sequence[Fence]) -> TxnResponse:
-    """Turn the response to `with_fence_compares` into that of the original request, or raise LOCK_LOST."""
-    if response.succeeded:
-        return response
-    otherwise = response.responses[0].response_txn
-    if not otherwise.succeeded:
-        problem = f"an enclosing lock ({lock_names(fences[:-1])}) is no longer held"
-        raise NotAppliedError(Reason.LOCK_LOST, f"{problem}: acquire the locks again and reread your data")
-    return TxnResponse(header=response.header, responses=otherwise.responses)

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from google.protobuf.message import Message
 
 from . import op
-from ._errors import AbortKind, AppliedError, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
-from ._fence import OPT_OUT, Fence, distinct, lock_names, require_one_fence, with_fence_compares, without_fence_compares
+from ._errors import AbortKind, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
+from ._fence import OPT_OUT, Fence, distinct, lock_names
 from ._namespace import qualified, relative
 from ._proto import kv_pb2 as pb
 from ._proto.transactions_pb2 import ExecuteRequest, Transaction
@@ -34,17 +34,6 @@ def writes(operations: Iterable[op.RequestOp]) -> bool:
         else not one.HasField("request_range")
         for one in operations
     )
-
-
-@contextmanager
-def _outcome_of_branch(request: pb.TxnRequest) -> Iterator[None]:
-    """Correct the outcome of a txn whose compares include fences. If one of those is false, neither branch runs."""
-    try:
-        yield
-    except AppliedError as error:
-        if error.succeeded is False:
-            raise with_outcome(error, Outcome.UNKNOWN if writes(request.failure) else Outcome.NOT_APPLIED) from None
-        raise
 
 
 @dataclass(frozen=True)
@@ -82,17 +71,14 @@ class Store:
         return RangeResult(relative(self.prefix, response.kvs), revision, response.more, response.count), history
 
     async def put(self, request: pb.PutRequest, replication: Replication | None, deadline: Deadline) -> WriteResult:
-        if len(fences := self.write_fences()) > 1:
-            return await self.txn(pb.TxnRequest(success=[op.RequestOp(request_put=request)]), replication, deadline)
+        fences = self.write_fences()
         reply = await self._write("Put", qualified(self.prefix, request), fences, replication, deadline)
         return WriteResult(pb.PutResponse.FromString(reply.data).header.revision, *_receipt(reply))
 
     async def delete(
         self, request: pb.DeleteRangeRequest, replication: Replication | None, deadline: Deadline
     ) -> WriteResult:
-        if len(fences := self.write_fences()) > 1:
-            operation = op.RequestOp(request_delete_range=request)
-            return await self.txn(pb.TxnRequest(success=[operation]), replication, deadline)
+        fences = self.write_fences()
         reply = await self._write("DeleteRange", qualified(self.prefix, request), fences, replication, deadline)
         response = pb.DeleteRangeResponse.FromString(reply.data)
         return WriteResult(response.header.revision, *_receipt(reply), deleted=response.deleted)
@@ -100,17 +86,12 @@ class Store:
     async def txn(self, request: pb.TxnRequest, replication: Replication | None, deadline: Deadline) -> WriteResult:
         request = qualified(self.prefix, request)
         operations = [*request.success, *request.failure]
-        fences = self.write_fences() if writes(operations) else self.fences[-1:]
+        fences = self.write_fences() if writes(operations) else self.fences
         if all(one.HasField("request_range") for one in operations) and not fences and not replication:
             reply = await self.session.send(Safety.READ_ONLY, Call("/etcdserverpb.KV/Txn", request, deadline))
-        elif len(fences) > 1:
-            with _outcome_of_branch(request):
-                reply = await self._write("Txn", with_fence_compares(request, fences), fences, replication, deadline)
         else:
             reply = await self._write("Txn", request, fences, replication, deadline)
         response = pb.TxnResponse.FromString(reply.data)
-        if len(fences) > 1:
-            response = without_fence_compares(response, fences)
         deleted = sum(one.response_delete_range.deleted for one in response.responses)
         ranges = [one.response_range for one in response.responses if one.HasField("response_range")]
         reads = [relative(self.prefix, one.kvs) for one in ranges]
@@ -122,8 +103,7 @@ class Store:
             raise ValueError("a namespace cannot span clusters: run the transaction on the client itself")
         has_own_id, request.client_id = bool(request.client_id), request.client_id or uuid7()
         has_writes = any(writes(share.operations) for share in request.shares)
-        fences = self.write_fences() if has_writes else self.fences[-1:]
-        require_one_fence(fences)
+        fences = self.write_fences() if has_writes else self.fences
         # A released lock is left for the coordinator to refuse, because a repeat must learn the first call's outcome.
         with self._fence_header(fences) as fence:
             headers = [REQUIRE_LEADER, ("allow-committing", "true"), *fence]
@@ -166,13 +146,16 @@ class Store:
 
     @contextmanager
     def _fence_header(self, fences: Sequence[Fence]) -> Iterator[Headers]:
-        """Yield the header of the last fence, and mark its lock as lost if a member rejects it."""
+        """Yield the header of the fences. If a member rejects it, mark the innermost lock of this process as lost.
+
+        The member does not say which fence failed, but that lock can write nothing any more.
+        """
         try:
-            yield [("quorate-fence", fences[-1].text)] if fences else []
+            yield [("quorate-fence", ",".join(fence.text for fence in fences))] if fences else []
         except QuorateError as error:
             is_aborted = error.abort_cause is not None and error.abort_cause.kind is AbortKind.LOCK_LOST
             is_rejected = is_aborted or error.reason in (Reason.LOCK_LOST, Reason.RESTORED)
-            holder = fences[-1].holder if fences else None
+            holder = next((fence.holder for fence in reversed(fences) if fence.holder), None)
             # The event of another client's lock may belong to the event loop of another thread.
             if is_rejected and holder and holder.session() is self.session:
                 holder.lost.set()
