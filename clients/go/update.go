@@ -16,6 +16,8 @@ import (
 const (
 	minRerunDelay = 2 * time.Millisecond
 	maxRerunDelay = 250 * time.Millisecond
+	// abortDelayFactor is the longest delay after an abort, as a multiple of the duration of the attempt.
+	abortDelayFactor = 4
 )
 
 // Tx is one attempt of [Client.Update]. Its reads come from one revision, and its writes are buffered until the
@@ -167,11 +169,12 @@ func (c channel) rerunOnConflict(ctx context.Context, attempt func() (conflict *
 		giveUp = deadline.Add(-min(time.Until(deadline)/4, time.Second))
 	}
 	for count, limit := 1, minRerunDelay; ; count, limit = count+1, min(2*limit, maxRerunDelay) {
+		start := time.Now()
 		conflict, err := attempt()
 		if conflict == nil {
 			return err
 		}
-		delay := rand.N(limit)
+		delay := rand.N(longestRerunDelay(conflict, limit, time.Since(start), time.Until(giveUp)))
 		if time.Until(giveUp) <= delay {
 			return exhausted(conflict, count)
 		}
@@ -180,6 +183,15 @@ func (c channel) rerunOnConflict(ctx context.Context, attempt func() (conflict *
 			return interrupted(ctx, exhausted(conflict, count))
 		}
 	}
+}
+
+// longestRerunDelay returns the limit of the random delay after a conflict. Attempts across clusters wait for each
+// other's locks, so their duration grows with the contention, and a fixed limit would let few of them commit.
+func longestRerunDelay(conflict *Error, backoff, attemptTime, timeLeft time.Duration) time.Duration {
+	if !conflict.Is(ErrAborted) {
+		return backoff
+	}
+	return max(backoff, min(abortDelayFactor*attemptTime, timeLeft/2))
 }
 
 // exhausted is the error of an update that gave up. It reports ErrConflict only if contention is known to be the cause.

@@ -211,3 +211,11 @@ func TestUpdateKeepsLeases(t *testing.T) {
 		equal(t, stored(t, client, key).Lease, int64(want))
 	}
 }
+
+func TestRerunDelayAfterAnAbortGrowsWithTheDurationOfTheAttempt(t *testing.T) {
+	abort := notApplied(ErrAborted, "")
+	equal(t, longestRerunDelay(abort, minRerunDelay, time.Second, time.Minute), 4*time.Second)
+	equal(t, longestRerunDelay(abort, minRerunDelay, time.Minute, time.Minute), 30*time.Second)
+	equal(t, longestRerunDelay(abort, minRerunDelay, time.Second, -time.Second), minRerunDelay)
+	equal(t, longestRerunDelay(notApplied(ErrConflict, ""), minRerunDelay, time.Second, time.Minute), minRerunDelay)
+}

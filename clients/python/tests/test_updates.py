@@ -1,9 +1,12 @@
-"""The leases of the keys that an update writes."""
+"""The leases of the keys that an update writes, and the delay before it runs again."""
 
+import random
+import time
 from collections.abc import Callable
 
+import pytest
 from conftest import Member
-from quorate import Client, Update
+from quorate import Client, Update, UpdateAcross
 
 
 def test_an_update_keeps_leases(quorate_client: Client) -> None:
@@ -46,3 +49,23 @@ def test_an_update_writes_keys_that_the_user_cannot_read(
     client.update(lambda update: (update.put("log", "1"), update.put("leased", "1")))
     assert client.get("leased").lease == lease.id
     assert connect(member, username="root", password="secret").get("log").value == b"1"
+
+
+def test_the_delay_after_an_abort_grows_with_the_duration_of_the_attempt(
+    cluster: Callable[[], list[Member]], connect: Callable[..., Client], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (member,) = cluster()
+    member.configure("participant/a", member.url)
+    client = connect(member)
+    starts: list[float] = []
+
+    def conflict_once(update: UpdateAcross) -> None:
+        starts.append(time.monotonic())
+        update.put("a", "k", update.get("a", "k") or "")
+        if len(starts) == 1:
+            client.put("k", "changed")
+            time.sleep(0.2)
+
+    monkeypatch.setattr(random, "uniform", max)
+    client.update_across(conflict_once)
+    assert starts[1] - starts[0] >= 1

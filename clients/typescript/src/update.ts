@@ -15,6 +15,8 @@ import type { Share } from "./transaction.js";
 
 const FIRST_BACKOFF_MS = 4;
 const MAX_BACKOFF_MS = 250;
+/** The longest delay after an abort, as a multiple of the duration of the attempt. */
+const ABORT_DELAY_FACTOR = 4;
 
 /** The argument of the function that `update` runs. Reads see one revision and the update's own writes. */
 export interface Update {
@@ -118,6 +120,7 @@ export async function runUpdate<T>(
   deadline: Deadline,
 ): Promise<T> {
   for (let count = 1, backoffMs = FIRST_BACKOFF_MS; ; count++, backoffMs = Math.min(2 * backoffMs, MAX_BACKOFF_MS)) {
+    const start = performance.now();
     const attempt = new Attempt(newTarget());
     const [result] = await Promise.allSettled([(async () => body(attempt))()]);
     try {
@@ -125,7 +128,8 @@ export async function runUpdate<T>(
     } catch (caught) {
       const error = expectQuorateError(caught);
       if (isWorthRerunning(error)) {
-        await sleep(Math.min(Math.random() * backoffMs, deadline.leftMs));
+        const longestMs = longestDelayMs(error, backoffMs, performance.now() - start, deadline);
+        await sleep(Math.min(Math.random() * longestMs, deadline.leftMs));
         if (deadline.hasPassed) throw timeoutError(error, count);
         continue;
       }
@@ -149,6 +153,15 @@ function isWorthRerunning(error: QuorateError): boolean {
   const { abortCause, succeeded } = error.details;
   if (error.reason !== "ABORTED") return hasReason(error, ["CONFLICT", "COMPACTED"]) || succeeded === false;
   return !abortCause || abortCause.retryable || ["COMPARE_FAILED", "UNSPECIFIED"].includes(abortCause.kind);
+}
+
+/**
+ * Returns the limit of the random delay after a conflict. Attempts across clusters wait for each other's locks, so
+ * their duration grows with the contention, and a fixed limit would let few of them commit.
+ */
+function longestDelayMs(conflict: QuorateError, backoffMs: number, attemptMs: number, deadline: Deadline): number {
+  if (conflict.reason !== "ABORTED") return backoffMs;
+  return Math.max(backoffMs, Math.min(ABORT_DELAY_FACTOR * attemptMs, deadline.leftMs / 2));
 }
 
 /** Returns CONFLICT, unless the last attempt was aborted by an outage or without a known cause. */

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test, type TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import type { status } from "@grpc/grpc-js";
 import { type Client, op, type QuorateError } from "@quorate/client";
@@ -83,6 +84,20 @@ test("only a decided commit is a success", async (t) => {
   await assert.rejects(client.execute(SHARES), { outcome: "UNKNOWN" });
   await assert.rejects(client.execute(SHARES), { reason: "ABORTED", outcome: "NOT_APPLIED" });
   assert.equal((await client.execute(SHARES)).allApplied, false);
+});
+
+test("the delay after an aborted update grows with the duration of its attempt", async (t) => {
+  const aborting = "1006";
+  const client = await connectToSequence(t, [respond(aborting), respond(COMMITTED)]);
+  t.mock.method(Math, "random", () => 0.999);
+  const starts: number[] = [];
+  await client.updateAcross(async (update) => {
+    starts.push(performance.now());
+    await sleep(100);
+    update.put("a", "k", "1");
+  });
+  const [first = 0, second = 0] = starts;
+  assert.ok(second - first > 450);
 });
 
 test("a server that would ignore fences and policies gets no write", async (t) => {

@@ -3,6 +3,7 @@
 import copy
 import itertools
 import random
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
@@ -23,6 +24,8 @@ from ._transaction import Committed, Share
 
 FIRST_BACKOFF = 0.002
 MAX_BACKOFF = 0.25
+# The longest delay after an abort, as a multiple of the duration of the attempt.
+ABORT_DELAY_FACTOR = 4
 LOCK_WAIT_MS = 2000
 
 AnyAttempt = TypeVar("AnyAttempt", bound="Attempt")
@@ -253,6 +256,17 @@ def _is_worth_rerunning(error: QuorateError) -> bool:
     return error.reason in (Reason.CONFLICT, Reason.COMPACTED) or error.succeeded is False
 
 
+def _longest_delay(conflict: QuorateError, backoff: float, attempt_seconds: float, deadline: Deadline) -> float:
+    """Return the limit of the random delay after a conflict.
+
+    Attempts across clusters wait for each other's locks, so their duration grows with the contention, and a fixed limit
+    would let few of them commit.
+    """
+    if conflict.reason is not Reason.ABORTED:
+        return backoff
+    return max(backoff, min(ABORT_DELAY_FACTOR * attempt_seconds, deadline.left / 2))
+
+
 def _timed_out(last: QuorateError, attempts: int) -> QuorateError:
     """An outage, or an abort without a known cause, must not be reported as contention."""
     cause = last.abort_cause
@@ -267,6 +281,7 @@ async def run_update(begin: Callable[[], AnyAttempt], function: Callable[[AnyAtt
     attempt, backoff = begin(), FIRST_BACKOFF
     deadline = attempt._deadline()
     for count in itertools.count(1):
+        start = time.monotonic()
         if attempt._marker:
             await attempt._marker.check(attempt._store, attempt._deadline())
         failure = None
@@ -282,7 +297,8 @@ async def run_update(begin: Callable[[], AnyAttempt], function: Callable[[AnyAtt
             if _is_worth_rerunning(error):
                 log.debug("running an update again after %s", error.reason.name)
                 backoff = min(2 * backoff, MAX_BACKOFF)
-                await attempt._store.session.connection.pause(min(random.uniform(0, backoff), deadline.left))
+                longest = _longest_delay(error, backoff, time.monotonic() - start, deadline)
+                await attempt._store.session.connection.pause(min(random.uniform(0, longest), deadline.left))
                 if deadline.left == 0:
                     raise _timed_out(error, count) from None
                 attempt = begin()
