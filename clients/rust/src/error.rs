@@ -41,7 +41,6 @@ pub use table::{Outcome, Reason};
 
 impl Reason {
     /// Classifies the cancellation of a watch, whose reason etcd's protocol gives only as text.
-    #[expect(dead_code, reason = "watch.rs does not call this yet")]
     pub(crate) fn of_watch_cancellation(text: &str) -> Reason {
         let row = table::WATCH_CANCELLATIONS.iter().find(|(part, _)| text.contains(part));
         row.map_or(Reason::Other, |(_, reason)| *reason)
@@ -88,7 +87,6 @@ impl Error {
 
     /// Adjusts the outcome for a transaction with the caller's client ID. The refusal of a repeat says nothing about
     /// the first call, unless the request is invalid.
-    #[expect(dead_code, reason = "transaction.rs does not call this yet")]
     pub(crate) fn for_repeated_transaction(self) -> Error {
         let is_inconclusive = self.outcome == Outcome::NotApplied && self.reason != Reason::InvalidArgument;
         if is_inconclusive { self.with_outcome(Outcome::Unknown) } else { self }

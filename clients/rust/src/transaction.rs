@@ -114,7 +114,7 @@ impl Client {
         let path = "/quorate.v1.Transactions/Execute";
         headers.insert("allow-committing", MetadataValue::from_static("true"));
         let response = self.call(CallKind::Idempotent, path, &request, &headers, self.deadline()).await;
-        let response = response.map_err(|error| if is_new { error } else { error.under_caller_id() });
+        let response = response.map_err(|error| if is_new { error } else { error.for_repeated_transaction() });
         let response = response.map_err(|error| error.with_client_id(&request.client_id))?;
         let result: pb::Transaction = response.into_inner();
         match transaction_outcome(&result) {

@@ -183,19 +183,8 @@ fn cancellation(response: &WatchResponse) -> Error {
             format!("revisions before {} were compacted; read the keys and watch again", response.compact_revision);
         return Error::new(Reason::Compacted, message);
     }
-    // etcd's protocol gives the reason for a cancellation only as text.
-    let reasons = [
-        ("permission denied", Reason::PermissionDenied),
-        ("invalid auth token", Reason::Unauthenticated),
-        ("user name is empty", Reason::Unauthenticated),
-        ("etcdserver: quota exceeded", Reason::QuotaExceeded),
-        ("ResourceExhausted", Reason::Overloaded),
-    ];
-    let known = reasons.into_iter().find(|(text, _)| response.cancel_reason.contains(text));
-    Error::new(
-        known.map_or(Reason::Other, |(_, reason)| reason),
-        format!("watch cancelled: {}", response.cancel_reason),
-    )
+    let text = &response.cancel_reason;
+    Error::new(Reason::of_watch_cancellation(text), format!("watch cancelled: {text}"))
 }
 
 impl Watcher {
