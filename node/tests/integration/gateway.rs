@@ -5,11 +5,13 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use http_body_util::BodyExt;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tonic::body::Body;
 use tower::ServiceExt;
 
 use crate::common::{Cluster, Member, until};
+use crate::websocket::JsonSocket;
 
 pub async fn post(member: &Member, route: &str, headers: &[(&str, &str)], json: &str) -> http::Response<Value> {
     let channel = member.client_channel();
@@ -46,6 +48,88 @@ async fn json_errors_name_the_field_and_its_invalid_value_and_state_the_expected
             "{response:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn only_the_routes_of_etcd_ignore_parts_of_a_request() {
+    let cluster = ready().await;
+    let member = &cluster.members[0];
+    let execute = "transactions/execute";
+    for (route, json, words) in [
+        (
+            execute,
+            r#"{"shares":[{},{"success":[]}]}"#,
+            "ExecuteRequest.shares[1].success: unknown field: the fields of Share are participant, compare, operations",
+        ),
+        (
+            execute,
+            r#"{"shares":[{"operations":[{"request_put":{"val":null}}]}]}"#,
+            ".operations[0].request_put.val: unknown field",
+        ),
+        (execute, r#"{"shares":[{"compare":[{}],"compare":null}]}"#, ".shares[0].compare: the field is given twice"),
+        (execute, r#"{"client_id":"a","clientId":"b"}"#, ".clientId: the field is given twice"),
+        (execute, r#"{"shares":[{"operations":[{"request_put":{},"request_range":{}}]}]}"#, "exclude each other"),
+        (
+            execute,
+            r#"{"shares":[{"compare":[{"key":"YQ==","value":"eA=="}]}]}"#,
+            ".compare[0].value: a compare with the target VERSION ignores this field: set target to VALUE",
+        ),
+        (execute, r#"{"shares":[]},"client_id":"a"}"#, "text follows the end of the request"),
+        ("transactions/list?over=true", "{}", "takes no query parameters"),
+        ("transactions/get", r#"{"client_id":"a"}"#, "the fields of GetTransactionRequest are id"),
+        ("transactions/watch", r#"{"ID":"1.1.1"}"#, ".ID: unknown field"),
+        ("transactions/resolve", r#"{"id":"1.1.1","commit":true}"#, ".commit: unknown field"),
+        ("register/write", r#"{"key":"YQ==","val":"eA=="}"#, ".val: unknown field"),
+        ("register/read", r#"{"key":"YQ==","range_end":"eA=="}"#, ".range_end: unknown field"),
+    ] {
+        let response = post(member, route, &[], json).await;
+        assert!(
+            response.status() == 400 && response.body()["message"].as_str().unwrap().contains(words),
+            "{response:?}"
+        );
+        assert_eq!(response.headers()["quorate-outcome"], "NOT_APPLIED");
+    }
+    let defaults = "{\"over\":null,\"limit\":0}\r\n";
+    assert_eq!(post(member, "transactions/list", &[], defaults).await.status(), 200);
+    let careless = r#"{"compares":[],"compare":[],"compare":[{"key":"YQ==","value":"eA=="}]}}"#;
+    assert_eq!(post(member, "kv/txn?a=b", &[], careless).await.status(), 200);
+}
+
+#[tokio::test]
+async fn a_transaction_without_a_commit_has_an_error_status_and_an_abort_has_the_state_aborted() {
+    let clusters = [ready().await, ready().await];
+    crate::transactions::introduce(&clusters, &["a", "b"], "http").await;
+    let member = &clusters[0].members[0];
+    let call =
+        async |route: &str, body: &Value| post(member, &format!("transactions/{route}"), &[], &body.to_string()).await;
+    let put = json!([{"request_put": {"key": "Yg=="}}]);
+    let both = json!({"shares": [{"participant": "a", "operations": put}, {"participant": "b", "operations": put}]});
+    assert_eq!(call("execute", &both).await.body()["state"], "COMMITTED");
+
+    // While `b` is frozen, a transaction is undecided until it is resolved, and then cannot finish its abort.
+    clusters[1].members[0].signal(Signal::STOP).unwrap();
+    let resolve_undecided = async {
+        let open = until("the transaction has begun", || async {
+            call("list", &json!({})).await.body().get("coordinated").cloned()
+        });
+        let id = json!({"id": open.await[0]["id"]});
+        let undecided = call("get", &id).await;
+        assert!(undecided.status() == 503 && undecided.headers()["quorate-outcome"] == "UNKNOWN", "{undecided:?}");
+        (call("resolve", &id).await, id)
+    };
+    let request = json!({"shares": both["shares"], "client_id": uuid::Uuid::now_v7().to_string()});
+    let (executed, (resolved, id)) = tokio::join!(call("execute", &request), resolve_undecided);
+    for response in [executed, resolved, call("execute", &request).await, call("get", &id).await] {
+        let body = response.body();
+        assert!(response.status() == 422 && response.headers()["quorate-reason"] == "ABORTED", "{response:?}");
+        assert!(body["state"] == "ABORTED" && body["abort_cause"]["kind"] == "ADMINISTRATIVE", "{body}");
+        assert!(body["code"] == 10 && body["id"] == id["id"] && body["error"] == body["message"], "{body}");
+    }
+    assert_eq!(call("list", &json!({})).await.body()["coordinated"][0]["state"], "ABORTED");
+    let mut watch = JsonSocket::open(member, "transactions/watch", &[]).await.unwrap();
+    assert_eq!(watch.call(&id).await["result"]["state"], "ABORTED");
+    let mut socket = JsonSocket::open(member, "transactions/execute", &[]).await.unwrap();
+    assert_eq!(socket.call(&request).await["state"], "ABORTED");
 }
 
 #[tokio::test]

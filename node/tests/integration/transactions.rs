@@ -69,7 +69,7 @@ async fn start() -> [Cluster; 2] {
 }
 
 /// Configures each cluster with the endpoints of all clusters as participants.
-async fn introduce(clusters: &[Cluster], names: &[&str], scheme: &str) {
+pub async fn introduce(clusters: &[Cluster], names: &[&str], scheme: &str) {
     let urls = |cluster: &Cluster| {
         let urls: Vec<String> =
             cluster.members.iter().map(|member| format!("{scheme}://{}", member.client_address())).collect();

@@ -20,7 +20,7 @@ pub struct JsonSocket(WebSocketStream<TcpStream>);
 
 impl JsonSocket {
     /// Opens a WebSocket. If the handshake is refused, the error is its HTTP status.
-    async fn open(member: &Member, route: &str, headers: &[(&str, &str)]) -> Result<JsonSocket, u16> {
+    pub async fn open(member: &Member, route: &str, headers: &[(&str, &str)]) -> Result<JsonSocket, u16> {
         let request = ClientRequestBuilder::new(format!("ws://member/v3/{route}").parse().unwrap());
         let request = headers.iter().fold(request, |request, (name, value)| request.with_header(*name, *value));
         match client_async(request, TcpStream::connect(member.client_address()).await.unwrap()).await {
@@ -45,7 +45,7 @@ impl JsonSocket {
         serde_json::from_str(self.next().await.to_text().unwrap()).unwrap()
     }
 
-    async fn call(&mut self, request: impl ToString) -> Value {
+    pub async fn call(&mut self, request: impl ToString) -> Value {
         self.0.send(Message::text(request.to_string())).await.unwrap();
         self.read().await
     }
@@ -103,6 +103,8 @@ async fn websockets_also_serve_other_streams_and_unary_calls() {
     open("kv/put").await.call(&entry).await;
     assert!(open("kv/range").await.call(json!({"key": "YQ=="})).await["kvs"][0]["value"] == entry["value"]);
     assert_eq!(open("kv/put").await.call("{}").await["message"], "etcdserver: key is not provided");
+    let misspelled = open("register/write").await.call(json!({"key": "YQ==", "val": "eA=="})).await;
+    assert!(misspelled["message"].to_string().contains(".val: unknown field"), "{misspelled}");
 }
 
 #[tokio::test]

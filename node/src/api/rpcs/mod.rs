@@ -40,6 +40,11 @@ pub(crate) struct Rpc {
     pub is_stream: bool,
 }
 
+/// Whether the full name of a service, method or message is Quorate's own, and not etcd's or gRPC's.
+pub(crate) fn is_own_name(full_name: &str) -> bool {
+    full_name.starts_with("quorate.")
+}
+
 impl Rpc {
     pub(crate) fn all() -> &'static [Rpc] {
         static ALL: LazyLock<Vec<Rpc>> = LazyLock::new(|| {

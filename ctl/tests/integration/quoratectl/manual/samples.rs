@@ -140,6 +140,15 @@ fn the_http_responses_are_as_shown() {
     curl("operate/monitoring.md", "/readyz").check_eventually(&["ok"]);
     wait_for("registers", || (shell(&cluster, "quoratectl register get r").0 == 0).then_some(()));
     curl("develop/http.md", "/register/write").check();
+    let billing = Testbed::start(1, &[]);
+    let [first, second] = [&cluster, &billing].map(|cluster| &cluster.members[0].client_url);
+    let list = format!("quoratectl settings set participant/orders={first} participant/billing={second}");
+    for cluster in [&cluster, &billing] {
+        check(cluster, &[(&list, 0, "OK\n")]);
+    }
+    curl("develop/http.md", "cat > transfer.json").after("quoratectl put wallet 100").check();
+    curl("develop/http.md", "# again").check();
+    curl("develop/http.md", r#""success""#).check();
     // The names of the day and the month are not masked.
     example(&cluster, "develop/connecting.md", "/v3/kv/put")
         .with("http://127.0.0.1:2379", &cluster.members[0].client_url)

@@ -1,15 +1,16 @@
 //! Converts JSON text to an encoded protobuf message, with errors that name the field, its value and the expected form.
 //!
-//! Only one scalar is parsed at a time, and unknown fields are skipped, as in etcd. Memory use therefore stays within a
-//! few times the size of the JSON text. Parsing the whole document at once could need a hundred times that size.
+//! Only one scalar is parsed at a time, so memory use stays within a few times the size of the JSON text. Parsing the
+//! whole document at once could need a hundred times that size.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost_reflect::{DynamicMessage, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value};
 
+use super::strictness::{Strictness, check_compare_operand, unknown_field};
 use super::tokens::JsonCursor;
 
 /// The maximum number of characters of a value that an error message quotes.
@@ -18,19 +19,32 @@ const QUOTED_CHARS_MAX: usize = 60;
 /// Errors have the form `.path.to[0].field: problem`.
 type FieldResult<T> = Result<T, String>;
 
-/// Encodes the JSON object at the cursor as a protobuf message, with its fields ordered by number. If a field occurs
-/// more than once, the last occurrence is used.
-pub(super) fn encode(kind: &MessageDescriptor, json: &mut JsonCursor<'_>) -> FieldResult<Vec<u8>> {
+/// Encodes the JSON object at the cursor as a protobuf message, with its fields ordered by number. With
+/// [`Strictness::Ignore`], unknown fields are skipped, and the last occurrence of a repeated name is used.
+pub(super) fn encode(
+    kind: &MessageDescriptor,
+    json: &mut JsonCursor<'_>,
+    strictness: Strictness,
+) -> FieldResult<Vec<u8>> {
     if !json.enter(b'{') {
         return Err(invalid(json.value(), "an object"));
     }
     let mut fields = BTreeMap::new();
+    let mut seen = BTreeSet::new();
     while json.has_item() {
         let name: String =
             serde_json::from_slice(json.value()).map_err(|error| format!(": invalid field name: {error}"))?;
-        match kind.get_field_by_name(&name).or_else(|| kind.get_field_by_json_name(&name)) {
+        let field = kind.get_field_by_name(&name).or_else(|| kind.get_field_by_json_name(&name));
+        if strictness == Strictness::Refuse {
+            let field =
+                field.as_ref().ok_or_else(|| format!(".{}: {}", shortened(name.as_bytes()), unknown_field(kind)))?;
+            if !seen.insert(field.number()) {
+                return Err(format!(".{name}: the field is given twice: give it only once"));
+            }
+        }
+        match field {
             Some(field) if json.peek() != b'n' => {
-                let encoded = encode_field(&field, json).map_err(|error| format!(".{name}{error}"))?;
+                let encoded = encode_field(&field, json, strictness).map_err(|error| format!(".{name}{error}"))?;
                 fields.insert(field.number(), (field, name, encoded));
             }
             unknown_or_null => {
@@ -49,28 +63,36 @@ pub(super) fn encode(kind: &MessageDescriptor, json: &mut JsonCursor<'_>) -> Fie
         }
         message.extend_from_slice(&encoded);
     }
+    if strictness == Strictness::Refuse {
+        check_compare_operand(kind, &message)?;
+    }
     Ok(message)
 }
 
-fn encode_field(field: &FieldDescriptor, json: &mut JsonCursor<'_>) -> FieldResult<Vec<u8>> {
+fn encode_field(field: &FieldDescriptor, json: &mut JsonCursor<'_>, strictness: Strictness) -> FieldResult<Vec<u8>> {
     let (mut encoded, mut at) = (Vec::new(), 0);
     if !field.is_list() {
-        return encode_item(field, json, &mut encoded).map(|()| encoded);
+        return encode_item(field, json, strictness, &mut encoded).map(|()| encoded);
     }
     if !json.enter(b'[') {
         return Err(invalid(json.value(), "an array"));
     }
     while json.has_item() {
-        encode_item(field, json, &mut encoded).map_err(|error| format!("[{at}]{error}"))?;
+        encode_item(field, json, strictness, &mut encoded).map_err(|error| format!("[{at}]{error}"))?;
         at += 1;
     }
     Ok(encoded)
 }
 
 /// Appends one value of a field, with its tag. A list is encoded by repeating the field.
-fn encode_item(field: &FieldDescriptor, json: &mut JsonCursor<'_>, out: &mut Vec<u8>) -> FieldResult<()> {
+fn encode_item(
+    field: &FieldDescriptor,
+    json: &mut JsonCursor<'_>,
+    strictness: Strictness,
+    out: &mut Vec<u8>,
+) -> FieldResult<()> {
     if let Kind::Message(nested) = field.kind() {
-        let nested = encode(&nested, json)?;
+        let nested = encode(&nested, json, strictness)?;
         encode_key(field.number(), WireType::LengthDelimited, out);
         encode_varint(nested.len() as u64, out);
         out.extend_from_slice(&nested);
@@ -130,11 +152,16 @@ fn expected(field: &FieldDescriptor) -> String {
 }
 
 fn invalid(value: &[u8], expected: &str) -> String {
+    format!(": invalid value {}: expected {expected}", shortened(value))
+}
+
+/// Returns as much of a name or value as an error message quotes.
+fn shortened(value: &[u8]) -> String {
     // Truncate the value before converting it to text. A UTF-8 character has at most four bytes, so this prefix
     // includes all the characters that the error message quotes.
     let mut text = String::from_utf8_lossy(&value[..value.len().min(4 * (QUOTED_CHARS_MAX + 1))]).into_owned();
     if let Some((end, _)) = text.char_indices().nth(QUOTED_CHARS_MAX) {
         text.replace_range(end.., "...");
     }
-    format!(": invalid value {text}: expected {expected}")
+    text
 }

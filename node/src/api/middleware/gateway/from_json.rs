@@ -12,8 +12,10 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::fields;
+use super::strictness::Strictness;
 use super::tokens::JsonCursor;
 use crate::api::middleware::schema::too_deep;
+use crate::api::request::details;
 use crate::api::response::wire::PREFIX_BYTES;
 use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
 
@@ -102,9 +104,21 @@ impl JsonObjects {
         JsonObjects { body, read: BytesMut::new(), scanned: 0, place: JsonPlace::default(), bytes_max, memory }
     }
 
-    /// The next object as a gRPC frame.
+    /// Returns the next object as a gRPC frame. With [`Strictness::Refuse`], it must be the last text of the body,
+    /// because a misplaced bracket can end a request early.
     pub(super) async fn next_message(&mut self, kind: &MessageDescriptor) -> Result<Option<Bytes>, Status> {
-        self.next().await?.map(|json| message(kind, &json)).transpose()
+        let Some(json) = self.next().await? else { return Ok(None) };
+        if Strictness::of(kind) == Strictness::Ignore {
+            return message(kind, &json).map(Some);
+        }
+        let frame = message(kind, &json).map_err(details::rejected)?;
+        drop(json);
+        let _held_while_reading = self.memory.account().reserve(BudgetKind::Requests, frame.len())?;
+        if self.next().await?.is_some() {
+            let why = format!("{}: text follows the end of the request: send one JSON object", kind.name());
+            return Err(details::rejected(Status::invalid_argument(why)));
+        }
+        Ok(Some(frame))
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
@@ -148,7 +162,7 @@ fn message(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
     let json = json.strip_prefix(BYTE_ORDER_MARK).unwrap_or(json);
     serde_json::from_slice::<IgnoredAny>(json)
         .map_err(|error| Status::invalid_argument(format!("invalid JSON: {error}")))?;
-    let message = fields::encode(kind, &mut JsonCursor(json));
+    let message = fields::encode(kind, &mut JsonCursor(json), Strictness::of(kind));
     Ok(grpc_frame(&message.map_err(|error| Status::invalid_argument(format!("{}{error}", kind.name())))?))
 }
 

@@ -8,8 +8,10 @@
 mod fields;
 pub(crate) mod from_json;
 mod origin;
+mod strictness;
 pub(crate) mod to_json;
 mod tokens;
+mod transactions;
 mod websocket;
 
 use std::sync::Arc;
@@ -31,15 +33,19 @@ use crate::api::middleware::authentication::{PlainHttp, charge_presented_user};
 use crate::api::middleware::budgeted::ClientContext;
 use crate::api::middleware::gate::Gated;
 use crate::api::middleware::outbound::{CallMemory, OverBudget, header_bytes};
-use crate::api::request::{headers, status};
+use crate::api::request::{details, headers, status};
 use crate::api::response::StreamedResponse;
 use crate::api::response::wire::PREFIX_BYTES;
 use crate::api::rpcs::Rpc;
 use crate::engine::handle::{CallError, Shared};
 use crate::tls::IdleExemption;
+use strictness::Strictness;
+use transactions::UncommittedTransaction;
 
 /// The grpc-gateway prefix for HTTP headers that are forwarded as gRPC metadata.
 const OF_CALL: &str = "grpc-metadata-";
+/// The standard headers that are forwarded without that prefix.
+const FORWARDED: [&str; 4] = ["authorization", headers::GRPC_TIMEOUT, "traceparent", "tracestate"];
 
 /// The gRPC method for a request path.
 pub(crate) fn method(uri: &Uri) -> Option<&'static Rpc> {
@@ -90,6 +96,11 @@ pub(crate) async fn carry(gated: Gated, method: &'static Rpc, mut request: Reque
 
 async fn post(gated: Gated, method: &Rpc, request: Request<Body>) -> Result<Response<Body>, Status> {
     let (parts, body) = request.into_parts();
+    let has_query = parts.uri.query().is_some_and(|query| !query.is_empty());
+    if has_query && Strictness::of(&method.descriptor.input()) == Strictness::Refuse {
+        let why = format!("{}: this route takes no query parameters: put the fields in the body", parts.uri.path());
+        return Err(details::rejected(Status::invalid_argument(why)));
+    }
     let call = GatewayCall::admit(gated, method, parts)?;
     let requests =
         from_json::asked(body, &call.method, call.gated.gateway.json_bytes_max, call.memory.account()).await?;
@@ -203,7 +214,13 @@ async fn unary_response(
         memory.meter(Body::new(StreamBody::new(frames)), OverBudget::Send)
     } else {
         message.advance(PREFIX_BYTES.min(message.len()));
-        let json = to_json::in_json(kind, memory.charge(message.freeze())).await?;
+        let message = memory.charge(message.freeze());
+        if let Some(uncommitted) = UncommittedTransaction::of(&kind, &message)? {
+            let mut response = uncommitted_response(uncommitted, kind, &memory).await?;
+            response.headers_mut().extend(metadata);
+            return Ok(response);
+        }
+        let json = to_json::in_json(kind, message).await?;
         Body::new(Full::new(memory.charge(json.into())))
     };
     let mut response = with_type(Response::new(body));
@@ -211,15 +228,29 @@ async fn unary_response(
     Ok(response)
 }
 
-/// Selects the headers to forward as gRPC metadata: authorization, the timeout, Quorate's headers and headers with the
+/// Builds an error response whose body also has the fields of the transaction.
+async fn uncommitted_response(
+    uncommitted: UncommittedTransaction,
+    kind: MessageDescriptor,
+    memory: &Arc<CallMemory>,
+) -> Result<Response<Body>, Status> {
+    let error = refused_json(&uncommitted.error);
+    let transaction = to_json::in_json(kind, uncommitted.transaction).await?;
+    // Join the two objects. Neither is empty, because a transaction has an ID.
+    let json = format!("{},{}", &error[..error.len() - 1], &transaction[1..]);
+    let mut response = refusal(&uncommitted.error).map(|_| Body::new(Full::new(memory.charge(json.into()))));
+    *response.status_mut() = uncommitted.http_status;
+    Ok(response)
+}
+
+/// Selects the headers to forward as gRPC metadata: those in [`FORWARDED`], Quorate's headers and headers with the
 /// grpc-gateway prefix.
 fn headers_of_call(given: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in given {
         let (name, is_meant) = match name.as_str().strip_prefix(OF_CALL) {
             Some(name) => (name, !name.starts_with("grpc-")),
-            None if name == headers::GRPC_TIMEOUT => (name.as_str(), true),
-            None => (name.as_str(), name == header::AUTHORIZATION || name.as_str().starts_with(headers::PREFIX)),
+            None => (name.as_str(), FORWARDED.contains(&name.as_str()) || name.as_str().starts_with(headers::PREFIX)),
         };
         if is_meant && let Ok(name) = HeaderName::try_from(name) {
             headers.append(name, value.clone());
@@ -230,9 +261,13 @@ fn headers_of_call(given: &HeaderMap) -> HeaderMap {
     headers
 }
 
-/// An error body that is compatible with both major versions of grpc-gateway.
+/// An error body that is compatible with both major versions of grpc-gateway. It also has the error's hint, if any.
 fn refused_json(refused: &Status) -> String {
-    json!({"error": refused.message(), "code": i32::from(refused.code()), "message": refused.message()}).to_string()
+    let mut body = json!({"error": refused.message(), "code": i32::from(refused.code()), "message": refused.message()});
+    if let Some(hint) = refused.metadata().get(details::HINT).and_then(|hint| hint.to_str().ok()) {
+        body["hint"] = hint.into();
+    }
+    body.to_string()
 }
 
 fn stream_error_json(error: &Status) -> String {

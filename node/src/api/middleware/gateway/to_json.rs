@@ -11,6 +11,7 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Se
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::transactions::with_aborting_as_aborted;
 use crate::api::response::wire::PREFIX_BYTES;
 use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
 
@@ -25,10 +26,12 @@ const CONVERSION_POLL: Duration = Duration::from_millis(20);
 /// Converts a message to JSON. Large messages are converted on a blocking thread, so that they do not delay other
 /// calls.
 pub(super) async fn in_json(kind: MessageDescriptor, bytes: Bytes) -> Result<String, Status> {
-    if bytes.len() <= BRIEF_BYTES {
-        return as_json(&kind, bytes);
+    let is_brief = bytes.len() <= BRIEF_BYTES;
+    let convert = move || as_json(&kind, with_aborting_as_aborted(&kind, bytes)?);
+    if is_brief {
+        return convert();
     }
-    let writing = tokio::task::spawn_blocking(move || as_json(&kind, bytes));
+    let writing = tokio::task::spawn_blocking(convert);
     writing.await.map_err(|error| Status::internal(error.to_string()))?
 }
 
