@@ -7,6 +7,7 @@ mod backups;
 mod clocks;
 mod consistency_check;
 mod credentials;
+mod denials;
 mod floods;
 mod permissions;
 mod quotas;

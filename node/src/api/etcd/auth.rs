@@ -15,6 +15,7 @@ use quorate_state::{AuthCommand, AuthError, Caller, Command, KeyAccess, KeyRange
 use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
+use crate::api::request::denial::Permission;
 use crate::api::request::logged_state::DIAGNOSIS_HEADER;
 use crate::api::request::{Call, WritePath, status};
 
@@ -48,7 +49,8 @@ impl Call<AuthApi> {
         check: impl FnOnce(Rights<'_>) -> Result<(), AuthError>,
     ) -> Result<Arc<Overview>, Status> {
         let overview = self.latest_overview().await?;
-        overview.rights(self.caller()).and_then(check).map_err(status::of_auth)?;
+        let checked = overview.rights(self.caller()).and_then(check);
+        checked.map_err(|denied| self.explain_denial(status::of_auth(denied), vec![Permission::Root]))?;
         Ok(overview)
     }
 }

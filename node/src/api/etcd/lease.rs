@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb::lease_server::Lease;
 use quorate_state::{Command, KeyAccess, Overview, StateError, View};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::api::request::denial::Permission;
 use crate::api::request::freshness::recent_overview;
 
 use crate::api::ForLearner;
@@ -49,7 +50,8 @@ pub(crate) struct LeaseApi {
 
 impl Call<LeaseApi> {
     async fn keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
-        self.authorize(&*recent_overview(self.handle()).await, |rights| rights.renew_lease(id)).await?;
+        let checked = self.authorize(&*recent_overview(self.handle()).await, |rights| rights.renew_lease(id)).await;
+        checked.map_err(|denied| self.explain_denial(denied, vec![Permission::Lease]))?;
         // Read the revision before renewing the lease, so that a renewed lease is known to exist at the revision in the
         // header.
         let header = Some(self.header(self.handle().overview().revision()));
@@ -149,7 +151,8 @@ impl Lease for Call<LeaseApi> {
                 Some(_) => self.handle().linearizable_view().await.map_err(status::of_call)?,
                 None => self.handle().view(),
             };
-            self.authorize(&view, |rights| rights.lease(KeyAccess::Read, id)).await?;
+            let checked = self.authorize(&view, |rights| rights.lease(KeyAccess::Read, id)).await;
+            checked.map_err(|denied| self.explain_denial(denied, vec![Permission::Lease]))?;
             let is_brief = view.leased_keys().of(id).nth(BRIEF_LIST_MAX).is_none();
             let list = move |view: &Arc<View>| Ok(view.leased_keys().of(id).cloned().collect::<Vec<_>>());
             (view.revision(), self.writes.scans.run(self.caller(), is_brief, &view, list).await?)

@@ -194,7 +194,7 @@ impl Call<LockApi> {
         LockTerms { limit, wait }: LockTerms,
     ) -> Result<(Contender, i64), Status> {
         let (line, deadline) = (line_of(name), wait.map(|wait| Instant::now() + wait));
-        self.authorize(&self.handle().overview(), |rights| rights.range(KeyAccess::ReadWrite, &line)).await?;
+        self.authorize_keys(&self.handle().overview(), KeyAccess::ReadWrite, &line).await?;
         if wait == Some(Duration::ZERO) {
             self.refuse_if_busy(name, lease, limit).await?;
         }
@@ -216,7 +216,7 @@ impl Call<LockApi> {
     /// because that key could make a free lock appear busy to other clients.
     async fn refuse_if_busy(&self, name: &[u8], lease: i64, limit: HolderLimit) -> Result<(), Status> {
         let view = self.reads.primary_view().await?;
-        self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line_of(name))).await?;
+        self.authorize_keys(&view, KeyAccess::ReadWrite, &line_of(name)).await?;
         // A retried call may already have a key in the queue, and may even hold the lock.
         let is_queued = view.get(&limit.key(&prefix_of(name), lease)).is_some();
         if is_queued || self.blockers(&view, name, limit, i64::MAX).await?.is_empty() {
@@ -304,7 +304,7 @@ impl Call<LockApi> {
             // Check in one view that the key still exists and is not blocked, so that a contender with an expired lease
             // never gets the lock.
             let view = self.reads.primary_view().await?;
-            self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line)).await?;
+            self.authorize_keys(&view, KeyAccess::ReadWrite, &line).await?;
             if view.leases().get(contender.lease).is_some_and(|lease| view.catalog().is_inherited(lease)) {
                 return Err(status::session_expired());
             }

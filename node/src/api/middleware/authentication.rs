@@ -11,10 +11,11 @@ use tonic::metadata::MetadataMap;
 use super::budgeted::ClientContext;
 use super::outdated_login;
 use crate::api::ForLearner;
-use crate::api::request::details::ErrorDetails;
+use crate::api::request::denial::{LOG_IN, Permission, explain};
+use crate::api::request::details::{ErrorDetails, HINT};
 use crate::api::request::freshness::{has_outdated_users, overview_with};
 use crate::api::request::logged_state::{DIAGNOSIS_HEADER, LoggedState};
-use crate::api::request::{Call, status};
+use crate::api::request::{Call, headers, status};
 use crate::api::rpcs::ServedWhen;
 use crate::auth::Authenticator;
 use crate::config::settings::PARTICIPANT_SECRET;
@@ -164,13 +165,19 @@ pub(super) async fn admit_caller<A>(call: &Call<A>, rule: AccessRule, request: &
     }
 }
 
-/// Names the caller in the audit record, and returns the error.
+/// Names the caller in the audit record, and returns the error with a hint. A caller that exists can lack only the root
+/// role here, because handlers check all other permissions.
 fn denial(credentials: &RequestCredentials<'_>, state: &Overview, denied: AuthError) -> Status {
     let record = credentials.request.extensions.get::<ClientContext>().and_then(|client| client.record.as_ref());
-    if let (Some(record), Ok(caller)) = (record, credentials.caller(state)) {
+    let mut status = status::of_auth(denied);
+    let Ok(caller) = credentials.caller(state) else { return status };
+    if let Some(record) = record {
         record.lock().set_caller(&caller);
     }
-    status::of_auth(denied)
+    if denied == AuthError::UserEmpty && credentials.request.extensions.get::<PlainHttp>().is_some() {
+        headers::set_text(status.metadata_mut(), HINT, LOG_IN.to_owned());
+    }
+    explain(status, state, &caller, || vec![Permission::Root])
 }
 
 /// Decides by the newest users that this member knows. Returns `None` if it can ask a leader instead.

@@ -27,8 +27,8 @@ use crate::api::middleware::direct::ResponseFuture;
 use crate::api::middleware::leader_loss::LeaderLoss;
 use crate::api::middleware::{catch_up, gateway, outdated_login, plain, quarantine};
 use crate::api::request::record::{RecordGuard, Recorder, RequestRecord};
-use crate::api::request::{Call, headers, status};
-use crate::api::rpcs::{RequestClass, Rpc, header_flags};
+use crate::api::request::{Call, denial, headers, status};
+use crate::api::rpcs::{RequestClass, Rpc, header_flags, is_own_name};
 use crate::engine::handle::{Handle, Shared};
 use crate::system::port::PortKind;
 use crate::tls::CallRights;
@@ -276,6 +276,11 @@ impl Gated {
             };
             if let Some(known) = reworded(answer.headers(), &uri, &calls) {
                 answer = known.into_http();
+            }
+            if is_own_name(&rpc.operation)
+                && let Some(explained) = denial::with_hint_in_text(answer.headers())
+            {
+                answer = explained.into_http();
             }
             if rpc.supports(header_flags::TOKEN)
                 && let Some(token) = session_token(&shared, sent)

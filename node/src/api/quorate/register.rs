@@ -5,13 +5,14 @@ mod quota;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_proto::admin::v1::RegisterStatus;
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::register_server::Register;
 use quorate_raft::types::MemberId;
 use quorate_register::{Done, FixedQuorum, Tag, Task, Unreached, VALUE_BYTES_MAX, check_key};
 use quorate_state::replica::ReplicaRefusal;
-use quorate_state::{Caller, KeyAccess, StateError};
+use quorate_state::{Caller, KeyAccess, KeyRange, StateError};
 use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
@@ -73,8 +74,8 @@ pub(crate) fn register_status(handle: &Handle, registers: &Registers) -> Registe
 
 /// Checks the caller's access to a register. The check does not require a linearizable read, because registers must
 /// work without a leader.
-async fn authorize<A>(call: &Call<A>, access: KeyAccess, key: &[u8]) -> Result<(), Status> {
-    call.authorize(&*recent_overview(call.handle()).await, |rights| rights.key(access, key)).await
+async fn authorize<A>(call: &Call<A>, access: KeyAccess, key: &Bytes) -> Result<(), Status> {
+    call.authorize_keys(&*recent_overview(call.handle()).await, access, &KeyRange::one(key.clone())).await
 }
 
 /// Writes a register for the caller, whether or not the CORRUPT alarm is raised.

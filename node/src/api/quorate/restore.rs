@@ -237,7 +237,7 @@ impl Restore for Call<RestoreApi> {
             let (revision, incarnation) = (overview.revision(), overview.catalog().incarnation());
             return Ok(Response::new(InstallResponse { revision, incarnation }));
         }
-        self.authorize(&overview, |rights| rights.root()).await?;
+        self.authorize_root(&overview).await?;
         let stamp = recovery::stamp().map_err(|error| Status::unavailable(error.to_string()))?;
         let source = ImageSource { revision, incarnation, dataset_id };
         let plan = RestorePlan { source, stamp, bump: bump_revision, overwrite };

@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
+use crate::api::request::denial::Permission;
 use crate::api::request::freshness::recent_overview;
 use crate::api::request::{Call, status};
 use crate::features::load::LoadService;
@@ -83,7 +84,10 @@ impl Call<UsageApi> {
     fn report_sizes(&self, query: &UsageQuery) -> Result<SizesResponse, Status> {
         let view = self.handle().view();
         let rights = view.rights(self.caller()).map_err(status::of_auth)?;
-        let report = view.usage_report(rights, query).map_err(status::of_auth)?;
+        let report = view.usage_report(rights, query).map_err(|denied| {
+            let needed = Permission::Keys(KeyAccess::Read, KeyRange::prefix(query.prefix.clone()));
+            self.explain_denial(status::of_auth(denied), vec![needed])
+        })?;
         let tables = if query.prefix.is_empty() && rights.root().is_ok() { view.table_usage() } else { Vec::new() };
         let wire_table = |TableUsage { name, entries, bytes }| TableSize { name: name.to_owned(), entries, bytes };
         Ok(SizesResponse {

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use prost::Message;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_state::auth::Rights;
-use quorate_state::{AuthError, Caller, Overview, View};
+use quorate_state::{AuthError, Caller, KeyAccess, KeyRange, Overview, View};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use crate::api::request::denial::{self, Permission};
 use crate::api::request::record::{RequestRecord, Requester};
 use crate::api::request::status;
 use crate::api::{ForLearner, Options, is_learner};
@@ -140,8 +141,30 @@ impl<A> Call<A> {
         Box::pin(self.latest_overview()).await?.rights(self.caller()).and_then(check).map_err(status::of_auth)
     }
 
+    /// Like [`Call::authorize`], for `access` to the keys of `range`.
+    pub(crate) async fn authorize_keys<S>(
+        &self,
+        view: &View<S>,
+        access: KeyAccess,
+        range: &KeyRange,
+    ) -> Result<(), Status> {
+        let checked = self.authorize(view, |rights| rights.range(access, range)).await;
+        checked.map_err(|denied| self.explain_denial(denied, vec![Permission::Keys(access, range.clone())]))
+    }
+
+    /// Like [`Call::authorize`], for the root role.
+    pub(crate) async fn authorize_root<S>(&self, view: &View<S>) -> Result<(), Status> {
+        let checked = self.authorize(view, |rights| rights.root()).await;
+        checked.map_err(|denied| self.explain_denial(denied, vec![Permission::Root]))
+    }
+
     pub(crate) async fn require_root(&self) -> Result<(), Status> {
-        self.authorize(&*self.latest_overview().await?, |rights| rights.root()).await
+        self.authorize_root(&*self.latest_overview().await?).await
+    }
+
+    /// See [`denial::explain`].
+    pub(crate) fn explain_denial(&self, status: Status, needed: Vec<Permission>) -> Status {
+        denial::explain(status, &self.handle().overview(), self.caller(), || needed)
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod call;
 pub(crate) mod convert;
+pub(crate) mod denial;
 pub(crate) mod details;
 pub(crate) mod freshness;
 pub(crate) mod guards;

@@ -12,6 +12,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::api::ForLearner;
 use crate::api::request::call::admit;
+use crate::api::request::denial::{self, Permission};
 use crate::api::request::headers::{self, CONSISTENCY, SESSION};
 use crate::api::request::status;
 use crate::config::consistency;
@@ -81,7 +82,10 @@ impl ReadPath {
             asked.check_role(view.catalog().site()).map_err(status::of_role)?;
             match level.start(query, caller, view, || self.transactions.now_ms()) {
                 ReadStart::Answer(view) => return Ok(view),
-                ReadStart::Deny(denied) => return Err(status::of_auth(denied)),
+                ReadStart::Deny(denied) => {
+                    let needed = || Permission::for_read(query);
+                    return Err(denial::explain(status::of_auth(denied), &self.handle.overview(), caller, needed));
+                }
                 ReadStart::Escalate => level = ReadLevel::LINEARIZABLE,
                 // Box this future, so that the future of an ordinary read stays small.
                 ReadStart::Validate(validation) => {

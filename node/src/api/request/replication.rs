@@ -129,7 +129,7 @@ impl WritePath {
             }
             WriteOutcome::NotReplicated { effect, report: None } => Err(status::replication_unknown(effect)),
             WriteOutcome::RolledBack(report) => Err(status::rolled_back(&report, &self.hint_at_names(&report))),
-            WriteOutcome::Refused(error) => Err(status::of_state(error)),
+            WriteOutcome::Refused(error) => Err(self.refusal(requester, &command, error)),
         }
     }
 

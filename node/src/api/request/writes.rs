@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use quorate_member::replication::WriteEffect;
 use quorate_state::request::access::{self, WriteAdmission};
-use quorate_state::{Applied, Command, Limits, Response, TxnResult};
+use quorate_state::{Applied, Command, Limits, Response, StateError, TxnResult};
 use tonic::Status;
 
+use crate::api::request::denial::{self, Permission};
 use crate::api::request::record::Requester;
 use crate::api::request::scans::{self, Scans};
 use crate::api::request::status;
@@ -28,7 +29,13 @@ impl WritePath {
     /// Commits a command and returns the state machine's response. Use [`WritePath::write`] for a transaction that
     /// reads ranges, because this function does not evaluate deferred reads.
     pub(crate) async fn propose(&self, requester: &Requester, command: &Command) -> Result<Response, Status> {
-        self.propose_applied(requester, command).await?.outcome.map_err(status::of_state)
+        self.propose_applied(requester, command).await?.outcome.map_err(|error| self.refusal(requester, command, error))
+    }
+
+    /// Returns the error for a command that was refused. A denial says which permission is missing.
+    pub(super) fn refusal(&self, requester: &Requester, command: &Command, error: StateError) -> Status {
+        let needed = || Permission::for_command(command);
+        denial::explain(status::of_state(error), &self.handle.overview(), &requester.caller, needed)
     }
 
     /// Like [`WritePath::propose`], but returns the whole result of the log entry, even if the state machine rejected
@@ -68,7 +75,7 @@ impl WritePath {
                     state = Box::pin(self.handle.linearizable_overview()).await.map_err(status::of_call)?;
                     is_latest = true;
                 }
-                WriteAdmission::Deny(denied) => return Err(status::of_auth(denied)),
+                WriteAdmission::Deny(denied) => return Err(self.refusal(requester, command, denied.into())),
             }
         }
     }

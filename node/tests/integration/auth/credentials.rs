@@ -116,7 +116,7 @@ async fn token_expiry_refuses_new_calls_but_keeps_open_streams() {
     tokio::join!(check("--auth-token-ttl=3"), check(&jwt));
 }
 
-async fn post(caller: &RpcCaller, path: &str, body: Value) -> String {
+pub(super) async fn post(caller: &RpcCaller, path: &str, body: Value) -> String {
     let request =
         caller.headers.iter().fold(http::Request::post(path), |request, (name, value)| request.header(*name, value));
     let request = request.body(tonic::body::Body::new(Full::<bytes::Bytes>::from(body.to_string()))).unwrap();
@@ -140,11 +140,20 @@ async fn a_certificate_common_name_identifies_a_user_only_over_grpc() {
     }
     assert_eq!(root.with("token", "x").error("KV/Put", key("no/k")).await, INVALID);
     for (path, body) in [("/v3/kv/range", key("app/k")), ("/v3/watch", json!({"create_request": key("app/k")}))] {
-        assert!(post(&root, path, body.clone()).await.contains("user name is empty"));
+        let refusal = post(&root, path, body.clone()).await;
+        assert!(
+            refusal.contains("user name is empty") && refusal.contains("log in at /v3/auth/authenticate"),
+            "{refusal}"
+        );
         assert!(post(&admin, path, body.clone()).await.contains("does not serve the JSON API"));
         let answer = post(&root.with("authorization", with_token.token()), path, body).await;
         assert!(answer.contains("revision") && !answer.contains("etcdserver"), "{answer}");
     }
+    let refusal = post(&root, "/v3/register/read", key("app/k")).await;
+    assert!(refusal.contains("user name is empty: log in at"), "{refusal}");
+    assert!(
+        unknown.error("Register/Read", key("app/k")).await.ends_with(r#"the user "unknown", which does not exist"#)
+    );
     admin.ok("Auth/UserDelete", json!({"name": "app"})).await;
     assert_eq!(app.error("KV/Put", key("app/k")).await, DENIED);
 }

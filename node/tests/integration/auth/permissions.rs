@@ -29,7 +29,9 @@ async fn every_rpc_refuses_callers_without_permission() {
         assert_eq!(anonymous.error(name, json!({})).await, ANONYMOUS, "{name}");
         assert_eq!(anonymous.with("token", "x").error(name, json!({})).await, INVALID, "{name}");
         if !is_in(for_users) {
-            assert_eq!(app.error(name, json!({})).await, DENIED, "{name}");
+            let error = app.error(name, json!({})).await;
+            let is_own = method.full_name().starts_with("quorate.");
+            assert!(if is_own { error.starts_with(DENIED) } else { error == DENIED }, "{name}: {error}");
         }
     }
     assert_eq!(admin.ok("Auth/AuthStatus", json!({})).await, before);
@@ -171,7 +173,11 @@ async fn each_request_type_needs_exactly_the_expected_permissions() {
         assert_eq!(in_session.err().as_deref(), (!may_write).then_some(DENIED));
         for (name, request, reads, writes) in requests(prefix, lease) {
             let expected = ((reads && !may_read) || (writes && !may_write)).then_some(DENIED);
-            assert_eq!(app.call(name, request.clone()).await.err().as_deref(), expected, "{prefix}: {name} {request}");
+            let mut error = app.call(name, request.clone()).await.err();
+            if name.starts_with("Register/") {
+                error.iter_mut().for_each(|error| error.truncate(DENIED.len()));
+            }
+            assert_eq!(error.as_deref(), expected, "{prefix}: {name} {request}");
         }
     }
 }

@@ -78,7 +78,7 @@ async fn quotas_limit_every_kind_of_request() {
     check_sizes(admin, app).await;
     check_watchers_and_lock_waiters(admin, app).await;
     check_rate(admin, app).await;
-    assert_eq!(app.error("Quotas/Delete", json!({"name": "app"})).await, DENIED);
+    assert!(app.error("Quotas/Delete", json!({"name": "app"})).await.starts_with(DENIED));
     assert_eq!(app.ok("Quotas/List", json!({})).await["quotas"][0]["breaches"][0]["amount"], "3");
     let metrics = bed.members[0].get("/metrics").unwrap();
     assert!(metrics.contains("quorate_quota_used{quota=\"app\",resource=\"leases\"} 2"), "{metrics}");

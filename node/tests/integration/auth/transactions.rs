@@ -39,13 +39,16 @@ async fn a_cross_cluster_write_needs_permission_in_both_clusters() {
     b.admin.set("participant-secret/a", SHARED).await;
     // The participant cluster has its own roles named `app` and `root`, but they do not apply to callers from another
     // cluster.
-    for caller in [&a.app, &a.anonymous.log_in("root").await] {
+    for (caller, role) in [(&a.app, "app@a"), (&a.anonymous.log_in("root").await, "root@a")] {
         let aborted = caller.ok("Transactions/Execute", request.clone()).await;
-        assert!(aborted["message"].as_str().unwrap().ends_with("permission denied"), "{aborted}");
+        let hint = format!(
+            r#"read permission on the key "app/k": in this participant, grant it to one of the roles "{role}", "*@a""#
+        );
+        assert!(aborted["message"].as_str().unwrap().ends_with(&hint), "{aborted}");
         settled(&a).await;
     }
     b.admin.add_role("app@a", &[("READWRITE", "app/"), ("READWRITE", "no/")]).await;
-    assert_eq!(a.app.error("Transactions/Execute", json!({"shares": [share("b", "no/k")]})).await, DENIED);
+    assert!(a.app.error("Transactions/Execute", json!({"shares": [share("b", "no/k")]})).await.starts_with(DENIED));
     b.app.ok("KV/Put", key("app/k")).await;
     request["client_id"] = uuid::Uuid::now_v7().to_string().into();
     let done = a.app.ok("Transactions/Execute", request.clone()).await;
@@ -57,7 +60,7 @@ async fn a_cross_cluster_write_needs_permission_in_both_clusters() {
         }
     }
     a.admin.ok("Auth/RoleDelete", json!({"role": "app"})).await;
-    assert_eq!(a.app.error("Transactions/Execute", request).await, DENIED);
+    assert!(a.app.error("Transactions/Execute", request).await.starts_with(DENIED));
 
     let to = b.anonymous.ok("Participant/Identify", json!({})).await;
     let id = format!("{:x}.1.5", to["clusterId"].as_str().unwrap().parse::<u64>().unwrap());

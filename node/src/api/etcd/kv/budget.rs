@@ -4,6 +4,7 @@ use quorate_state::{Range, RangeResult, Txn, View};
 use tonic::Status;
 
 use super::KvApi;
+use crate::api::request::denial::Permission;
 use crate::api::request::{Call, scans, status};
 use crate::api::response::kv::KvResponder;
 
@@ -49,7 +50,8 @@ impl Call<KvApi> {
         txn.validate(self.options().limits).map_err(status::of_state)?;
         let view = self.handle().view();
         // Authorize first, because a size error would reveal information about the keys.
-        self.authorize(&view, |rights| rights.txn(&txn)).await?;
+        let checked = self.authorize(&view, |rights| rights.txn(&txn)).await;
+        checked.map_err(|denied| self.explain_denial(denied, Permission::for_txn(&txn)))?;
         let is_brief = scans::is_brief(&view, &txn);
         let admit = move |call: &Self| {
             call.reserve_txn(&view, &txn, &responder)?;

@@ -6,6 +6,7 @@ use tonic::Status;
 
 use super::batching::Part;
 use super::{Session, watched_range};
+use crate::api::request::denial::LOG_IN;
 use crate::api::request::status;
 
 #[derive(Default)]
@@ -46,10 +47,20 @@ impl Session {
             Ok(()) => self.create(*request),
             Err(denied) => {
                 self.api.requester.record_watcher(&watched_range(&request), Err(&status::of_auth(denied)));
-                self.refuse(&cancel_reason(denied));
+                self.refuse(&self.refusal_reason(denied));
             }
         }
         Ok(())
+    }
+
+    /// Returns the cancel reason for a watcher that was not created. It advises a JSON caller that has only a
+    /// certificate to log in. etcd refuses such a caller earlier, so no client of etcd expects the plain text.
+    fn refusal_reason(&self, denied: AuthError) -> String {
+        let mut has_unused_certificate = false;
+        self.api
+            .note(|record| has_unused_certificate = record.protocol != "grpc" && record.origin.certificate.is_some());
+        let reason = cancel_reason(denied);
+        if denied == AuthError::UserEmpty && has_unused_certificate { format!("{reason}: {LOG_IN}") } else { reason }
     }
 
     /// Cancels the watchers whose permission was revoked. This must run before events are sent. Each new state becomes

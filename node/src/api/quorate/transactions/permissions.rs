@@ -10,6 +10,7 @@ use tonic::{Request, Status};
 use super::TransactionsApi;
 use super::messages::{id, share};
 use crate::api::middleware::authentication::{calling_cluster, unknown_cluster};
+use crate::api::request::denial::Permission;
 use crate::api::request::{Call, status};
 use crate::features::transactions::wire::{ShareCaller, history_of};
 
@@ -23,7 +24,10 @@ impl Call<TransactionsApi> {
         let overview = self.latest_overview().await?;
         let rights = overview.rights(self.caller()).map_err(status::of_auth)?;
         for one in shares {
-            rights.txn(&share(one.clone())?).map_err(status::of_auth)?;
+            let txn = share(one.clone())?;
+            rights
+                .txn(&txn)
+                .map_err(|denied| self.explain_denial(status::of_auth(denied), Permission::for_txn(&txn)))?;
         }
         Ok(ShareCaller { roles: delegation::exported_roles(self.caller(), &overview) })
     }

@@ -45,7 +45,7 @@ impl TransactionWatch {
         let notices = api.handle().transaction_notices();
         let overview = api.handle().linearizable_overview().await.map_err(status::of_call)?;
         if wanted.is_none() {
-            api.authorize(&overview, |rights| rights.root()).await?;
+            api.authorize_root(&overview).await?;
         }
         let wanted = wanted.map(|id| api.record(&overview, id).map(|_| id.number)).transpose()?;
         let watch = TransactionWatch {
