@@ -133,8 +133,9 @@ impl Options {
         })
     }
 
-    fn recorder(&self, load: Arc<LoadService>) -> Arc<Recorder> {
+    fn recorder(&self, handle: Handle, load: Arc<LoadService>) -> Arc<Recorder> {
         Arc::new(Recorder {
+            handle,
             logs: self.request_logs.clone(),
             load,
             #[cfg(feature = "spans")]
@@ -196,7 +197,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     // Base64 encodes three bytes as four.
     let json_bytes_max = options.max_request_bytes / 3 * 4 + REQUEST_OVERHEAD_BYTES;
     let gateway = Arc::new(GatewayOptions { json_bytes_max, allowed_origins: options.allowed_origins.clone() });
-    let recorder = options.recorder(load.clone());
+    let recorder = options.recorder(handle.clone(), load.clone());
     let client = wiring.client_routes(&Caller::Anonymous);
     let admin = admin_port::routes(&wiring, &listeners.admin, &listeners.client)?;
     let metrics = wiring.with_http(Routes::default());

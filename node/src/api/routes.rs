@@ -104,7 +104,7 @@ impl Wiring {
     ) -> Wiring {
         let Services { leases, registers, holds, load, .. } = services;
         let hub = Hub::start(handle.clone());
-        let transactions = Transactions::new(handle.clone(), tls.clone(), holds);
+        let transactions = Transactions::new(handle.clone(), tls.clone(), holds, load.call_times.clone());
         let tenants = Arc::<Tenants>::default();
         let scans = Scans::new(handle.shared.state.clone(), tenants.clone());
         let reads = ReadPath { handle: handle.clone(), transactions: transactions.clone() };

@@ -84,7 +84,8 @@ impl StageTimes {
         };
         let apply_us = answered.since(committed);
         let costly = locked(&self.costly);
-        let others = costly.iter().filter(|entry| entry.index != index && entry.ended > committed);
+        let others =
+            costly.iter().filter(|entry| entry.index != index && entry.ended > committed && entry.ended <= answered);
         let worst = others.max_by_key(|entry| entry.took_us).filter(|entry| entry.took_us >= apply_us / 10);
         WriteStages {
             flush_us,

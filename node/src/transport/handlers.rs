@@ -25,6 +25,8 @@ pub(crate) struct PeerHandlers {
     pub load: PeerHandler<u32, Bytes>,
     /// Takes the bits of the optional parts, and returns the member's encoded state.
     pub state: PeerHandler<u32, Bytes>,
+    /// Takes the number of a transaction, and returns the encoded times of this member's calls to its participants.
+    pub participant_calls: PeerHandler<u64, Bytes>,
     /// Answers a member that starts from the output of etcdutl.
     pub restores: PeerHandler<RestoreCall, RestoreReply>,
     /// Returns the checkpoint for a member that has lost its own, if this member can give one.

@@ -1,4 +1,4 @@
-//! Asks other members for their load summaries and their state.
+//! Asks other members for their load summaries, their state and the times of their calls to participants.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use crate::tls::Stream;
 pub(crate) enum PeerLoadRequest {
     Summary { window_seconds: u32 },
     State { parts: u32 },
+    ParticipantCalls { transaction: u64 },
 }
 
 #[derive(Debug)]
@@ -35,6 +36,7 @@ impl Inquiry for AboutLoad {
         match request {
             PeerLoadRequest::Summary { window_seconds } => Frame::LoadRequest { number, window_seconds },
             PeerLoadRequest::State { parts } => Frame::StateRequest { number, parts },
+            PeerLoadRequest::ParticipantCalls { transaction } => Frame::ParticipantCallsRequest { number, transaction },
         }
     }
     fn answer_frame(number: u64, summary: Bytes) -> Frame {
@@ -46,6 +48,9 @@ impl Inquiry for AboutLoad {
                 Some((number, PeerLoadRequest::Summary { window_seconds }))
             }
             Frame::StateRequest { number, parts } => Some((number, PeerLoadRequest::State { parts })),
+            Frame::ParticipantCallsRequest { number, transaction } => {
+                Some((number, PeerLoadRequest::ParticipantCalls { transaction }))
+            }
             _ => None,
         }
     }
@@ -78,6 +83,9 @@ pub(super) async fn answer(stream: Stream, local: &Local, caller: MemberId) -> R
         Ok(match request {
             PeerLoadRequest::Summary { window_seconds } => local.handlers.load.get()?(window_seconds).await,
             PeerLoadRequest::State { parts } => local.handlers.state.get()?(parts).await,
+            PeerLoadRequest::ParticipantCalls { transaction } => {
+                local.handlers.participant_calls.get()?(transaction).await
+            }
         })
     };
     requests::answer::<AboutLoad, _>(stream, answer).await

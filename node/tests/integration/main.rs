@@ -36,6 +36,7 @@ mod replicas;
 mod replication;
 mod restarts;
 mod salvage;
+mod slow_requests;
 mod small_volumes;
 mod spans;
 mod spreading;

@@ -11,6 +11,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
 use crate::common::{Cluster, Member, with_headers};
+use crate::gateway::post;
 
 struct Collector(mpsc::UnboundedSender<ExportTraceServiceRequest>);
 
@@ -33,15 +34,47 @@ async fn traced_put(member: &Member, trace: &str, flags: &str) {
     member.kv().put(request).await.unwrap();
 }
 
-#[tokio::test]
-async fn the_stages_of_a_sampled_write_continue_the_trace_of_the_caller() {
+/// Starts one member that exports its spans to a collector, and returns the exports.
+async fn start_traced() -> (Cluster, mpsc::UnboundedReceiver<ExportTraceServiceRequest>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("--distributed-tracing-address={}", listener.local_addr().unwrap());
     let cluster = Cluster::start(1, &["--experimental-enable-distributed-tracing=true", &address]);
-    let member = &cluster.members[0];
-    let (sender, mut exports) = mpsc::unbounded_channel();
+    let (sender, exports) = mpsc::unbounded_channel();
     let server = tonic::transport::Server::builder().add_service(TraceServiceServer::new(Collector(sender)));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+    (cluster, exports)
+}
+
+#[tokio::test]
+async fn a_json_transaction_continues_the_trace_with_a_span_for_each_participant() {
+    let (cluster, mut exports) = start_traced().await;
+    let member = &cluster.members[0];
+    member.put_surely("untraced", "").await;
+    member.configure(&[("participant/a", &format!("http://{}", member.client_address()))]).await.unwrap();
+    let parent = format!("00-{}-{}-01", "02".repeat(16), "07".repeat(8));
+    let request = r#"{"shares":[{"participant":"a","operations":[{"request_put":{"key":"YQ=="}}]}]}"#;
+    let headers = [("traceparent", parent.as_str()), ("tracestate", "shop=7")];
+    assert_eq!(post(member, "transactions/execute", &headers, request).await.status(), 200);
+
+    let mut spans: Vec<Span> = Vec::new();
+    while spans.last().is_none_or(|span| span.name != "quorate.v1.Transactions/Execute") {
+        let export = tokio::time::timeout(std::time::Duration::from_secs(30), exports.recv()).await.unwrap().unwrap();
+        spans.extend(export.resource_spans.into_iter().flat_map(|one| one.scope_spans).flat_map(|scope| scope.spans));
+    }
+    let request = spans.pop().unwrap();
+    assert_eq!((&request.trace_id[..], request.trace_state.as_str()), (&[2; 16][..], "shop=7"));
+    for name in ["transaction", "prepare a", "commit a"] {
+        let child = spans.iter().find(|span| span.name == name).expect(name);
+        assert_eq!(child.parent_span_id, request.span_id);
+        assert!(request.start_time_unix_nano <= child.start_time_unix_nano, "{name}");
+        assert!(child.end_time_unix_nano <= request.end_time_unix_nano, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn the_stages_of_a_sampled_write_continue_the_trace_of_the_caller() {
+    let (cluster, mut exports) = start_traced().await;
+    let member = &cluster.members[0];
     member.put_surely("untraced", "").await;
     traced_put(member, "01", "00").await;
     traced_put(member, "02", "01").await;

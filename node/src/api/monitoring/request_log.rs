@@ -173,11 +173,11 @@ fn slow_request(record: &RequestRecord) -> SlowRequest {
         user: Bytes::copy_from_slice(&record.user[..record.user.len().min(128)]),
         address: record.origin.address_text().to_owned(),
         key: Bytes::copy_from_slice(&key[..key.len().min(128)]),
-        duration_us: u64::try_from(record.duration.as_micros()).unwrap_or(u64::MAX),
+        duration_us: record.duration_us(),
         keys_visited: record.keys_visited.max(record.keys_in_result),
         queue_us: stages.queue_us,
         flush_us: stages.write.flush_us,
-        replication_us: stages.write.replication_us,
+        replication_us: stages.write.replication_us + stages.policy_us.unwrap_or(0),
         apply_us: stages.write.apply_us,
         waited_for: stages.waited_for,
     }
@@ -204,8 +204,8 @@ impl RequestLogs {
         }))
     }
 
-    /// Records a request in the logs that the flags select for it. Never blocks on a log output.
-    pub(crate) fn write(&self, record: &RequestRecord) {
+    /// Counts a login, and records a request in the audit log if the flags select it. Never blocks on a log output.
+    pub(crate) fn write_if_audited(&self, record: &RequestRecord) {
         if record.method.class == RequestClass::Login {
             let result = if record.code == Code::Ok { 0 } else { 2 - usize::from(is_denied(record)) };
             self.0.logins[result].fetch_add(1, Ordering::Relaxed);
@@ -215,6 +215,10 @@ impl RequestLogs {
         {
             self.enqueue(queue, record);
         }
+    }
+
+    /// Records a request in the slow-request log if it took long enough. Never blocks on a log output.
+    pub(crate) fn write_if_slow(&self, record: &RequestRecord) {
         if self.0.policy.is_slow(record) {
             self.enqueue(RecordQueue::Slow, record);
             let request = slow_request(record);

@@ -109,10 +109,9 @@ impl SpanWriter {
         sample(headers, self.per_million)
     }
 
-    /// Queues the spans of a request that has just ended. Never blocks.
-    pub(crate) fn write(&self, parent: &TraceParent, record: &RequestRecord) {
-        let ended = SystemTime::now();
-        let mut time = ended.checked_sub(record.duration).unwrap_or(ended);
+    /// Queues the spans of a request that ended at `ended`, and returns the ID of their trace. Never blocks.
+    pub(crate) fn write(&self, parent: &TraceParent, record: &RequestRecord, ended: SystemTime) -> u128 {
+        let began = ended.checked_sub(record.duration).unwrap_or(ended);
         let (service, method) = record.method.operation.split_once('/').unwrap_or_default();
         let attributes = [
             KeyValue::new("rpc.system", "grpc"),
@@ -123,22 +122,33 @@ impl SpanWriter {
         ];
         let mut request = SpanBuilder::from_name(record.method.operation.as_str())
             .with_kind(SpanKind::Server)
-            .with_start_time(time)
+            .with_start_time(began)
             .with_attributes(attributes)
             .start_with_context(&self.tracer, &Context::new().with_remote_span_context(parent.clone()));
         if is_server_error(record.code) {
             request.set_status(Status::error(code_name(record.code)));
         }
+        let within = Context::new().with_remote_span_context(request.span_context().clone());
         if let Some(stages) = &record.stages {
             request.set_attribute(KeyValue::new("quorate.waited_for", stages.waited_for.clone()));
-            let within = Context::new().with_remote_span_context(request.span_context().clone());
+            let mut time = began;
             for (field, us) in stages.named() {
                 let stage = SpanBuilder::from_name(field.trim_end_matches("_ms")).with_start_time(time);
                 time = ended.min(time + Duration::from_micros(us));
                 stage.start_with_context(&self.tracer, &within).end_with_timestamp(time);
             }
         }
+        for wait in &record.waits.participants {
+            let start = began + Duration::from_micros(wait.start_us);
+            SpanBuilder::from_name(format!("{} {}", wait.phase, wait.participant))
+                .with_start_time(start)
+                .with_attributes([KeyValue::new("quorate.participant", wait.participant.clone())])
+                .start_with_context(&self.tracer, &within)
+                .end_with_timestamp(start + Duration::from_micros(wait.duration_us));
+        }
+        let trace_id = u128::from_be_bytes(request.span_context().trace_id().to_bytes());
         request.end_with_timestamp(ended);
+        trace_id
     }
 }
 

@@ -4,10 +4,12 @@
 //! The record is completed when the response ends or the call is cancelled.
 
 mod stages;
+mod trace_id;
+mod waits;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
@@ -20,9 +22,19 @@ use crate::api::RequestLogs;
 #[cfg(feature = "spans")]
 use crate::api::monitoring::spans::{SpanWriter, TraceParent};
 use crate::api::rpcs::{CallCost, KeyAction, KeyLayout, KeyUse, RequestClass, Rpc};
+use crate::engine::handle::Handle;
 use crate::features::load::{LoadSample, LoadService};
+use crate::system::tasks;
 use crate::tls::ConnectionOrigin;
 pub(crate) use stages::RequestStages;
+use waits::RequestWaits;
+
+/// A write that takes less than this is examined only if it is traced.
+const EXAMINED_AFTER: Duration = Duration::from_millis(5);
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
 
 /// What is known about one request. This type does not implement `Debug`, because the request message can contain
 /// values and passwords.
@@ -71,6 +83,9 @@ pub(crate) struct RequestRecord {
     pub lease: i64,
     /// Whether the request revoked another user's lease, which counts as administration.
     pub is_foreign_lease: bool,
+    /// The caller's trace, or the one that this member has started for the request.
+    pub trace_id: Option<u128>,
+    pub waits: RequestWaits,
     /// Set only for a slow or traced write.
     pub stages: Option<Box<RequestStages>>,
     has_message: bool,
@@ -106,6 +121,8 @@ impl RequestRecord {
             keys_visited: 0,
             lease: 0,
             is_foreign_lease: false,
+            trace_id: None,
+            waits: RequestWaits::default(),
             stages: None,
             has_message: false,
             unaccounted: (u64::from(method.input.is_some()), 0),
@@ -144,6 +161,10 @@ impl RequestRecord {
             Some(main) => (&main.key, &main.range_end),
             None => (&[], &[]),
         }
+    }
+
+    pub(crate) fn duration_us(&self) -> u64 {
+        micros(self.duration)
     }
 
     pub(crate) fn has_reason(&self, reason: &str) -> bool {
@@ -205,6 +226,7 @@ impl RequestRecord {
 /// The consumers of request records: the request logs, load accounting and the export of spans.
 #[derive(Debug)]
 pub(crate) struct Recorder {
+    pub handle: Handle,
     pub logs: RequestLogs,
     pub load: Arc<LoadService>,
     #[cfg(feature = "spans")]
@@ -212,12 +234,11 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    #[cfg_attr(not(feature = "spans"), expect(unused_variables, reason = "only sampling reads the headers"))]
     pub(crate) fn open(self: &Arc<Self>, record: RequestRecord, headers: &HeaderMap) -> RecordGuard {
         let open = OpenRecord {
             recorder: self.clone(),
             began: Instant::now(),
-            record: Mutex::new(record),
+            record: Mutex::new(RequestRecord { trace_id: trace_id::of_caller(headers), ..record }),
             #[cfg(feature = "spans")]
             trace: self.spans.as_ref().and_then(|spans| spans.sample(headers)).map(Box::new),
         };
@@ -251,6 +272,38 @@ impl OpenRecord {
         false
     }
 
+    /// Whether the request is traced, or has already taken long enough to be logged as slow with its stages.
+    fn is_examined(&self) -> bool {
+        let elapsed = self.began.elapsed();
+        self.is_traced() || (elapsed >= EXAMINED_AFTER && self.recorder.logs.is_slow_after(elapsed))
+    }
+
+    fn elapsed_us(&self) -> u64 {
+        micros(self.began.elapsed())
+    }
+
+    /// Writes the spans and the slow record of a request that ended at `ended`, if it has any.
+    #[cfg_attr(not(feature = "spans"), expect(unused_variables, reason = "only spans have times"))]
+    fn report_duration(&self, record: &mut RequestRecord, ended: SystemTime) {
+        record.examine_later_waits(&self.recorder.handle);
+        #[cfg(feature = "spans")]
+        if let (Some(spans), Some(parent)) = (&self.recorder.spans, &self.trace) {
+            record.trace_id = Some(spans.write(parent, record, ended));
+        }
+        self.recorder.logs.write_if_slow(record);
+    }
+
+    /// Like [`OpenRecord::report_duration`], but first gets the calls to the participants of `transaction` from the
+    /// leader. A task does this, so that the response does not wait for it.
+    fn report_with_participants(self: Arc<Self>, mut record: RequestRecord, transaction: u64, ended: SystemTime) {
+        tasks::spawn(async move {
+            let calls = self.recorder.load.participant_calls(transaction).await;
+            let end_us = record.duration_us();
+            record.waits.add_calls(calls, end_us, self.elapsed_us());
+            self.report_duration(&mut record, ended);
+        });
+    }
+
     pub(crate) fn lock(&self) -> MutexGuard<'_, RequestRecord> {
         self.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -277,7 +330,7 @@ impl RecordGuard {
         let is_feed = record.method.cost == CallCost::Feed && record.method.keys != KeyLayout::Watchers;
         if is_feed || (record.method.is_stream && record.method.class == RequestClass::Admin) {
             let duration = self.open.began.elapsed();
-            self.open.recorder.logs.write(&RequestRecord { is_start: true, duration, ..record.clone() });
+            self.open.recorder.logs.write_if_audited(&RequestRecord { is_start: true, duration, ..record.clone() });
         }
         if record.method.is_stream {
             self.open.recorder.account(&mut record, 0);
@@ -301,10 +354,13 @@ impl RecordGuard {
         record.duration = self.open.began.elapsed();
         let keys_visited = record.keys_visited.max(record.keys_in_result);
         self.open.recorder.account(&mut record, keys_visited);
-        self.open.recorder.logs.write(&record);
-        #[cfg(feature = "spans")]
-        if let (Some(spans), Some(parent)) = (&self.open.recorder.spans, &self.open.trace) {
-            spans.write(parent, &record);
+        self.open.recorder.logs.write_if_audited(&record);
+        if self.open.is_traced() || self.open.recorder.logs.is_slow_after(record.duration) {
+            let ended = SystemTime::now();
+            match record.waits.transaction() {
+                Some(number) => self.open.clone().report_with_participants(record.clone(), number, ended),
+                None => self.open.report_duration(&mut record, ended),
+            }
         }
         // Release the message now, because a task of the handler may keep the record alive.
         (record.message, record.keys) = Default::default();
@@ -361,7 +417,7 @@ impl Requester {
             record.set_status(status.code(), status.metadata().as_ref());
         }
         open.recorder.load.record(&LoadSample { requests: 1, ..record.sample(&range.key, &range.range_end) });
-        open.recorder.logs.write(&record);
+        open.recorder.logs.write_if_audited(&record);
     }
 
     /// Reports the events that are sent to one watcher of the current stream to load accounting.

@@ -150,17 +150,26 @@ impl WritePath {
             }
             _ => self.propose_applied(requester, command).await?,
         };
-        Ok(match (after_apply(command, terms.as_ref().map(|terms| &terms.demand), applied.outcome), terms) {
+        let outcome = match (after_apply(command, terms.as_ref().map(|terms| &terms.demand), applied.outcome), terms) {
             (WriteProgress::Finished(outcome), _) => outcome,
             (WriteProgress::AwaitReplication(write), Some(terms)) => {
                 let timeout = terms.timeout_after(began.elapsed());
+                requester.note_policy_wait();
                 let report = self.handle.await_replication(applied.index, terms.demand, timeout).await;
                 write.after_replication(report.ok().flatten())
             }
             (WriteProgress::AwaitReplication(_), None) => {
                 unreachable!("only a write with a policy waits for replication")
             }
-        })
+        };
+        if let WriteOutcome::Done { report: Some(report), .. }
+        | WriteOutcome::ResponseLost { report: Some(report), .. }
+        | WriteOutcome::NotReplicated { report: Some(report), .. }
+        | WriteOutcome::RolledBack(report) = &outcome
+        {
+            requester.note_policy_report(report);
+        }
+        Ok(outcome)
     }
 
     /// Proposes a write that is executed only if enough members store it in time. Returns the result of the later log
@@ -181,6 +190,7 @@ impl WritePath {
             self.admit_quotas(requester, &write, true).await?;
             let permit = self.await_apply_time(requester, &write).await;
             let timeout = terms.timeout_after(began.elapsed());
+            requester.note_policy_wait();
             let applied =
                 self.handle.propose_pending(write.clone(), &demand, timeout).await.map_err(status::of_call)?;
             drop(permit);

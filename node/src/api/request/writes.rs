@@ -49,7 +49,7 @@ impl WritePath {
             let permit = self.await_apply_time(requester, proposed).await;
             let began = clock::now();
             let applied = self.handle.propose(proposed).await.map_err(status::of_call)?;
-            requester.note_stages(&self.handle, applied.index, began);
+            requester.note_entry(applied.index, began);
             drop(permit);
             self.pace_refusal(requester, &applied).await;
             if !self.lacked_caller(requester, proposed, &applied) {

@@ -5,6 +5,7 @@
 //! keys. The member merges the counts, because a client behind a load balancer or a port-forward
 //! cannot reach each member.
 
+mod participant_calls;
 mod report;
 mod states;
 mod table;
@@ -24,6 +25,7 @@ use quorate_raft::types::MemberId;
 use tokio::sync::Semaphore;
 
 use crate::engine::handle::Handle;
+use crate::features::transactions::call_times::CallTimes;
 use crate::system::clock;
 use crate::transport::{LoadLinks, Local, PeerLoadRequest};
 
@@ -42,6 +44,7 @@ pub struct LoadService {
     local: Arc<Local>,
     peers: LoadLinks,
     own: OwnLoad,
+    pub(crate) call_times: Arc<CallTimes>,
 }
 
 #[derive(Clone, Debug)]
@@ -73,7 +76,11 @@ impl LoadService {
         local.handlers.load.set(own.clone(), |own, window_seconds| async move {
             Bytes::from(own.summary(window_seconds).await.encode_to_vec())
         });
-        Arc::new(LoadService { handle, peers: LoadLinks::new(local.clone()), local, own })
+        let call_times = Arc::<CallTimes>::default();
+        local.handlers.participant_calls.set(call_times.clone(), |call_times, transaction| async move {
+            Bytes::from(call_times.calls_of(transaction, clock::now()).encode_to_vec())
+        });
+        Arc::new(LoadService { handle, peers: LoadLinks::new(local.clone()), local, own, call_times })
     }
 
     pub(crate) fn is_enabled(&self) -> bool {

@@ -13,6 +13,7 @@ use tonic::Status;
 
 use super::wire::{ShareCaller, participant_to_wire, to_wire};
 use super::{Transactions, aborts, attempts, links};
+use crate::system::clock;
 
 /// Returns the clusters that act as Paxos acceptors. In three-phase commit, every participant is an acceptor. Two-phase
 /// commit has no acceptors.
@@ -33,6 +34,7 @@ impl Transactions {
     ) -> ParticipantResponse {
         let DueQuestion { at, question, .. } = ask;
         let one = &record.participants[at];
+        self.call_times.begin_call(id.number, &one.name, question, clock::now());
         let answered = match question {
             Question::Prepare => self.ask_for_vote(id, record, one, ask).await,
             Question::Accept => self
@@ -44,6 +46,13 @@ impl Transactions {
                 .await
                 .map(ParticipantResponse::Done),
         };
+        match &answered {
+            // The request is repeated, so the wait for this participant goes on.
+            Err(_) | Ok(ParticipantResponse::Behind(_)) => {}
+            // Until the request is repeated, the transaction waits for the other participants.
+            Ok(ParticipantResponse::Deferred) => self.call_times.discard_call(id.number, &one.name, question),
+            Ok(_) => self.call_times.end_call(id.number, &one.name, question, clock::now()),
+        }
         answered.unwrap_or_else(|status| {
             tracing::warn!(%id, participant = one.name, ?question, "the request to a participant failed: {}", status.message());
             ParticipantResponse::Silence

@@ -7,6 +7,7 @@
 pub(crate) mod aborts;
 mod asking;
 mod attempts;
+pub(crate) mod call_times;
 mod confirmation;
 mod doubts;
 mod evidence;
@@ -34,6 +35,7 @@ use tokio::time::{Instant, sleep};
 use crate::engine::handle::{CallError, Handle};
 use crate::system::tasks;
 use crate::tls::Tls;
+use call_times::CallTimes;
 pub(crate) use holds::VoteHoldService;
 use links::Links;
 
@@ -55,6 +57,7 @@ pub(crate) struct Transactions {
     handle: Handle,
     pub links: Links,
     pub holds: VoteHoldService,
+    call_times: Arc<CallTimes>,
     /// Notified when another cluster calls this member, because connections to other clusters that failed earlier may
     /// then work again.
     contact: Notify,
@@ -75,12 +78,18 @@ struct CoordinatorTenure {
 type Asking = JoinSet<(DueQuestion, ParticipantResponse)>;
 
 impl Transactions {
-    pub(crate) fn new(handle: Handle, tls: Tls, holds: VoteHoldService) -> Arc<Transactions> {
+    pub(crate) fn new(
+        handle: Handle,
+        tls: Tls,
+        holds: VoteHoldService,
+        call_times: Arc<CallTimes>,
+    ) -> Arc<Transactions> {
         let links = Links::new(handle.clone(), tls);
         Arc::new(Transactions {
             handle,
             links,
             holds,
+            call_times,
             contact: Notify::new(),
             waits: Mutex::default(),
             started: Instant::now(),
@@ -176,6 +185,7 @@ impl Transactions {
 
     async fn drive(self: Arc<Transactions>, id: TransactionId, tenure: CoordinatorTenure) {
         let Some(record) = self.await_drivable(id, tenure).await else { return };
+        self.call_times.begin_transaction(id.number);
         let mut drive = Drive::new(id, &record, tenure.term, self.now_ms());
         self.drive_to_end(id, &mut drive, tenure).await;
         drive.end(&mut self.waits());

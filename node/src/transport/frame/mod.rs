@@ -101,8 +101,13 @@ pub enum Frame {
         number: u64,
         parts: u32,
     },
-    /// `summary` is an encoded `quorate.v1.TopResponse` with all of the member's rows, or a `MemberState` for a
-    /// `StateRequest`.
+    /// Asks the leader how long its calls to the participants of a transaction took. Needs cluster version 0.8.
+    ParticipantCallsRequest {
+        number: u64,
+        transaction: u64,
+    },
+    /// `summary` is an encoded `quorate.v1.TopResponse` with all of the member's rows, a `MemberState` for a
+    /// `StateRequest`, or a `ParticipantCalls` for a `ParticipantCallsRequest`.
     LoadResponse {
         number: u64,
         summary: Bytes,
@@ -298,6 +303,11 @@ impl Frame {
                 out.put_u64_le(*number);
                 out.put_u32_le(*parts);
             }
+            Frame::ParticipantCallsRequest { number, transaction } => {
+                out.put_u8(67);
+                out.put_u64_le(*number);
+                out.put_u64_le(*transaction);
+            }
             Frame::LoadResponse { number, summary } => {
                 out.put_u8(61);
                 out.put_u64_le(*number);
@@ -384,6 +394,7 @@ impl Frame {
                 number: u64_of(&mut body)?,
                 parts: body.try_get_u32_le().map_err(|_| PeerFrameError::Short)?,
             },
+            67 => Frame::ParticipantCallsRequest { number: u64_of(&mut body)?, transaction: u64_of(&mut body)? },
             61 => Frame::LoadResponse { number: u64_of(&mut body)?, summary: std::mem::take(&mut body) },
             80 => Frame::RestoreRequest(restore::subject(&mut body)?, restore::request(&mut body)?),
             81 => Frame::RestoreAnswer(restore::reply(&mut body)?),

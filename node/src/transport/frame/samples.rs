@@ -141,6 +141,7 @@ pub(crate) fn samples() -> Vec<Frame> {
         Frame::HoldReceived { number: 2 },
         Frame::LoadRequest { number: 1, window_seconds: 60 },
         Frame::StateRequest { number: 2, parts: 3 },
+        Frame::ParticipantCallsRequest { number: 3, transaction: 17 },
         Frame::LoadResponse { number: 1, summary: Bytes::from_static(b"rows") },
         Frame::SnapshotEnd,
         Frame::SnapshotTaken,

@@ -49,6 +49,12 @@ impl JsonLine {
         &mut self.0
     }
 
+    /// Opens the next object of an array.
+    fn begin_element(&mut self) {
+        let opening: &[u8] = if self.0.last() == Some(&b'[') { b"{" } else { b",{" };
+        self.0.extend_from_slice(opening);
+    }
+
     /// Adds a number, a Boolean or other valid JSON.
     fn raw(&mut self, name: &str, value: &dyn Display) {
         let _ = write!(self.field(name), "{value}");
@@ -106,8 +112,7 @@ impl JsonLine {
                     omitted += 1;
                     continue;
                 }
-                let opening: &[u8] = if self.0.last() == Some(&b'[') { b"{" } else { b",{" };
-                self.0.extend_from_slice(opening);
+                self.begin_element();
                 self.plain("action", used.action.name());
                 self.range((&used.key, &used.range_end));
                 self.bytes("branch", used.branch.as_bytes());
@@ -132,6 +137,29 @@ impl JsonLine {
         self.plain("address", record.origin.address_text());
         self.plain("port", if record.is_admin_port { "admin" } else { "client" });
         self.plain("protocol", record.protocol);
+    }
+
+    /// Adds the fields that explain why a request was slow.
+    fn slow_details(&mut self, record: &RequestRecord) {
+        self.raw("keys_visited", &record.keys_visited.max(record.keys_in_result));
+        if let Some(stages) = &record.stages {
+            stages.named().for_each(|(name, us)| self.millis(name, Duration::from_micros(us)));
+            self.text("waited_for", &stages.waited_for);
+        }
+        if !record.waits.participants.is_empty() {
+            self.field("participants").push(b'[');
+            for wait in &record.waits.participants {
+                self.begin_element();
+                self.text("name", &wait.participant);
+                self.text("phase", &wait.phase);
+                self.millis("duration_ms", Duration::from_micros(wait.duration_us));
+                self.0.push(b'}');
+            }
+            self.0.push(b']');
+        }
+        if let Some(id) = record.trace_id {
+            self.plain("trace_id", &format!("{id:032x}"));
+        }
     }
 
     fn result(&mut self, record: &RequestRecord, class: RequestClass) {
@@ -204,11 +232,7 @@ pub(super) fn format(record: &RequestRecord, context: &LineContext<'_>) -> Vec<u
         line.raw("response_bytes", &record.response_bytes);
     }
     if context.is_slow_log {
-        line.raw("keys_visited", &record.keys_visited.max(record.keys_in_result));
-    }
-    if let Some(stages) = record.stages.as_ref().filter(|_| context.is_slow_log) {
-        stages.named().into_iter().for_each(|(name, us)| line.millis(name, Duration::from_micros(us)));
-        line.text("waited_for", &stages.waited_for);
+        line.slow_details(record);
     }
     if context.dropped > 0 {
         line.raw("dropped_total", &context.dropped);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message;
 use quorate_commit::drive::PREPARE_TIMEOUT_MS;
-use quorate_commit::{Enlisted, TransactionId, TransactionRecord};
+use quorate_commit::{ClusterHistory, Enlisted, TransactionId, TransactionRecord};
 use quorate_proto::quorate::v1 as pb;
 use quorate_state::transaction::PARTICIPANTS_MAX;
 use quorate_state::{BeginTransaction, Overview, TransactionAnswer, TransactionCommand};
@@ -21,6 +21,7 @@ use crate::api::request::{Call, guards, headers, status};
 use crate::engine::handle::{CallError, TransactionNotice};
 use crate::features::transactions::wire::ShareCaller;
 use crate::features::transactions::{PREPARE_TIMEOUT, aborts, unix_ms};
+use crate::system::clock;
 
 fn hash_of(shares: &[pb::Share]) -> u64 {
     let mut context = ring::digest::Context::new(&ring::digest::SHA256);
@@ -142,7 +143,7 @@ impl Call<TransactionsApi> {
         let Some(mut own) = unnamed else { return Ok(shares) };
         let (links, cluster) = (&self.transactions.links, self.transactions.cluster());
         for one in &mut shares {
-            if links.history(&one.participant).await.map_err(details::rejected)?.cluster == cluster {
+            if self.identify_participant(&one.participant).await?.cluster == cluster {
                 append(one, own);
                 return Ok(shares);
             }
@@ -155,6 +156,14 @@ impl Call<TransactionsApi> {
         })?;
         shares.push(own);
         Ok(shares)
+    }
+
+    /// Returns the current identity of a participant, and records the wait for it.
+    async fn identify_participant(&self, name: &str) -> Result<ClusterHistory, Status> {
+        let began = clock::now();
+        let history = self.transactions.links.history(name).await;
+        self.requester.note_identify_wait(name, began);
+        history.map_err(details::rejected)
     }
 
     /// Validates each participant's operations, and resolves each participant name to its current cluster.
@@ -173,7 +182,7 @@ impl Call<TransactionsApi> {
             })?;
             let operations = Bytes::from([one.encode_to_vec(), caller.encode_to_vec()].concat());
             let name = one.participant;
-            let history = self.transactions.links.history(&name).await.map_err(details::rejected)?;
+            let history = self.identify_participant(&name).await?;
             if !clusters.insert(history.cluster) {
                 return Err(Status::invalid_argument(format!(
                     "shares: {name:?} is a cluster that another share names too: put all operations for one cluster into one element of `shares`"
@@ -194,6 +203,7 @@ impl Call<TransactionsApi> {
     ) -> Result<pb::Transaction, Status> {
         let id = overview.catalog().transaction_id(self.transactions.cluster(), number);
         self.note(|record| record.transaction = Some(id.to_string()));
+        self.requester.note_transaction_wait(number);
         let record = self.outcome(id, partial.report_by).await?;
         if record.decision() == Some(false)
             && record.cause.as_ref().is_none_or(|cause| aborts::may_follow_a_restore(cause.kind))

@@ -60,8 +60,12 @@ impl Call<TransactionsApi> {
             return Ok(None);
         }
         let timeout = synchronous::set_timeout(overview.catalog()).min(REPLICATION_TIMEOUT_MAX);
+        self.requester.note_policy_wait();
         match self.handle().await_replication(overview.applied_index(), demand, timeout).await {
-            Ok(Some(report)) => Ok((!report.is_met()).then(|| format!("replication: {report}"))),
+            Ok(Some(report)) => {
+                self.requester.note_policy_report(&report);
+                Ok((!report.is_met()).then(|| format!("replication: {report}")))
+            }
             Ok(None) | Err(_) => {
                 Err(Status::unavailable("replication: no leader confirmed in time which replicas have the write"))
             }
