@@ -249,7 +249,12 @@ fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
         (None, None) if let Some(failed) = error.downcast_ref::<MigrationFailed>() => ("OTHER", failed.outcome),
         (None, None) => (if is_usage { "USAGE" } else { "OTHER" }, Outcome::NotApplied),
     };
-    let hint = if error.to_string().contains("user name is empty") { "; log in with --user" } else { "" };
+    let member_hint = failed_call.and_then(|error| error.status().metadata().get("quorate-hint")?.to_str().ok());
+    let hint = match member_hint {
+        Some(hint) => format!(": {hint}"),
+        None if error.to_string().contains("user name is empty") => "; log in with --user".to_owned(),
+        None => String::new(),
+    };
     let is_partial = error.downcast_ref::<PartlyUndone>().is_some();
     quorate_process::note(&match format {
         OutputFormat::Simple => format!("quoratectl: {error:#}{hint}"),
@@ -258,6 +263,9 @@ fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
             let mut json = json!({"error": format!("{error:#}"), "reason": reason, "outcome": outcome});
             if let Some(failure) = error.downcast_ref::<FollowError>() {
                 json["reason"] = json!(failure.reason);
+            }
+            if let Some(hint) = member_hint {
+                json["hint"] = hint.into();
             }
             if let Some(succeeded) = succeeded {
                 json["succeeded"] = succeeded.into();

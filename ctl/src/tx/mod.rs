@@ -106,11 +106,10 @@ impl TxCommand {
                 let client = fence.apply(client.await?);
                 let committed = client.execute(if three_phase { request.three_phase() } else { request }).await?;
                 if wait {
-                    client.wait_applied(&committed).await?
-                } else {
-                    warn_if_unapplied(&committed);
-                    committed
+                    return print::executed(&client.wait_applied(&committed).await?, format);
                 }
+                warn_if_unapplied(&committed);
+                return print::executed(&committed, format);
             }
             TxCommand::List { all, limit } => {
                 let request = pb::ListTransactionsRequest { over: all, limit };

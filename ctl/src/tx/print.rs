@@ -10,6 +10,11 @@ use serde_json::{Value, json};
 use crate::OutputFormat;
 use crate::output::{base64, kvs_json};
 
+/// Prints a transaction that this command has run, so that its age is also its duration.
+pub(super) fn executed(transaction: &pb::Transaction, format: OutputFormat) -> Result<()> {
+    format.print_lines(lines_with_age_label(transaction, ""), &to_json(transaction))
+}
+
 pub(super) fn transaction(transaction: &pb::Transaction, format: OutputFormat) -> Result<()> {
     format.print_lines(lines(transaction), &to_json(transaction))
 }
@@ -38,10 +43,26 @@ fn operations(participant: &pb::ParticipantResult) -> impl Iterator<Item = Strin
     })
 }
 
+/// Returns the transaction's message, or else the cause of its abort. Only root gets the message from a lookup.
+fn explanation(transaction: &pb::Transaction) -> Option<String> {
+    if !transaction.message.is_empty() {
+        return Some(transaction.message.clone());
+    }
+    let cause = transaction.abort_cause.as_ref()?;
+    let place = if cause.participant.is_empty() { String::new() } else { format!("{}: ", cause.participant) };
+    let sqlstate = if cause.sqlstate.is_empty() { String::new() } else { format!(" (SQLSTATE {})", cause.sqlstate) };
+    Some(format!("{place}{}{sqlstate}", cause.kind().as_str_name()))
+}
+
 fn lines(transaction: &pb::Transaction) -> Vec<String> {
-    let why = if transaction.message.is_empty() { String::new() } else { format!(": {}", transaction.message) };
-    let mut lines =
-        vec![format!("{} {} {} ms{why}", transaction.id, transaction.state().as_str_name(), transaction.age_ms)];
+    // A participant that resolves a transaction reports no age.
+    lines_with_age_label(transaction, if transaction.age_ms > 0 { " since it began" } else { "" })
+}
+
+fn lines_with_age_label(transaction: &pb::Transaction, label: &str) -> Vec<String> {
+    let why = explanation(transaction).map(|why| format!(": {why}")).unwrap_or_default();
+    let state = transaction.state().as_str_name();
+    let mut lines = vec![format!("{} {state} {} ms{label}{why}", transaction.id, transaction.age_ms)];
     for one in &transaction.participants {
         let at = if one.revision > 0 { format!(" at revision {}", one.revision) } else { String::new() };
         let abandoned = if one.abandoned {

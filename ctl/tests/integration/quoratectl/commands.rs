@@ -71,6 +71,27 @@ fn invalid_input_is_reported_and_changes_nothing() {
 }
 
 #[test]
+fn a_user_sees_what_permission_is_missing_and_why_a_transaction_aborted() {
+    let setup = "quoratectl settings set participant/a=$ETCDCTL_ENDPOINTS participant-secret/a=cluster-a-to-itself && \
+                 for name in root shop; do echo pw | quoratectl user add $name && quoratectl role add $name && \
+                 quoratectl user grant-role $name $name; done && quoratectl role add shop@a && \
+                 for role in shop shop@a; do quoratectl role grant-permission $role readwrite k; done && quoratectl auth enable";
+    let show = "id=$(quoratectl --user root:pw tx list --all | awk '/ABORT/ {print $1; exit}'); quoratectl --user shop:pw tx show $id";
+    let steps = [
+        (setup, 0, "enabled"),
+        (
+            "quoratectl --user shop:pw put x 1",
+            1,
+            "permission denied: the user \"shop\" lacks write permission on the key \"x\"",
+        ),
+        ("quoratectl --user shop:pw user list -w json", 1, r#""hint":"the user \"shop\" lacks the role root""#),
+        ("quoratectl --user shop:pw tx execute a: if k=v put k=w", 1, "aborted"),
+        (show, 0, " ms since it began: a: COMPARE_FAILED"),
+    ];
+    check(&Testbed::start(1, &["--bcrypt-cost=4"]), &steps);
+}
+
+#[test]
 fn quoratectl_manages_settings_transactions_and_members() {
     let add = format!("quoratectl member add new --learner --peer-urls http://127.0.0.1:{}", free_port());
     let steps = [
