@@ -10,6 +10,7 @@ import (
 	"context"
 	"log/slog"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -61,8 +62,8 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 	}
 	c := &Client{conn: &connection{config: config}, pool: sessionPool{granting: make(chan struct{}, 1)}}
 	c.scoped = scoped{channel{Client: c}}
-	if config.fence != "" {
-		c.channel.fences = new(splitFences(config.fence))
+	if inherited := os.Getenv("QUORATE_FENCE"); strings.TrimSpace(inherited) != "" {
+		c.channel.fences = new(splitFences(inherited))
 	}
 	c.markerLeases = markerLeases{mutex: make(chan struct{}, 1), byRetention: map[time.Duration]*markerLease{}}
 	c.conn.ctx, c.cancel = context.WithCancel(context.Background())

@@ -22,8 +22,8 @@ import (
 // Config says how to reach a cluster. Fields that are set override the Secret.
 //
 // If neither Endpoints nor SecretDir is set, the client is configured from the environment. It reads $QUORATE_ENDPOINTS
-// and $QUORATE_SECRET_DIR, or else the variables that `quoratectl lock` sets for its command, and fences its writes
-// with $QUORATE_FENCE.
+// and $QUORATE_SECRET_DIR, or else the variables that `quoratectl lock` sets for its command. However it is
+// configured, a client fences its writes with $QUORATE_FENCE.
 type Config struct {
 	// Endpoints are URLs or HOST:PORT pairs. The latter use TLS if any TLS file or ServerName is set.
 	Endpoints []string
@@ -47,8 +47,6 @@ type Config struct {
 	// DialOptions apply to every connection and to all of its traffic. Use them for a stats handler, for example.
 	DialOptions []grpc.DialOption
 
-	// Only the environment sets these fields.
-	fence                      string
 	requiresTLS, skipsTLSCheck bool
 }
 

@@ -12,15 +12,15 @@ const commandLineEndpoint = "127.0.0.1:2379"
 
 // readEnvironment fills in the fields that the caller left empty.
 func (c *Config) readEnvironment(getenv func(string) string) (err error) {
-	c.fence = strings.TrimSpace(getenv("QUORATE_FENCE"))
+	isUnderLock := strings.TrimSpace(getenv("QUORATE_FENCE")) != ""
 	c.Endpoints, c.SecretDir = []string{getenv("QUORATE_ENDPOINTS")}, getenv("QUORATE_SECRET_DIR")
-	if c.Endpoints[0] != "" || (c.SecretDir != "" && c.fence == "") {
+	if c.Endpoints[0] != "" || (c.SecretDir != "" && !isUnderLock) {
 		return nil
 	}
 
 	// `quoratectl lock` passes its connection to its command in these variables.
 	c.Endpoints[0] = getenv("ETCDCTL_ENDPOINTS")
-	if c.fence != "" && c.SecretDir == "" {
+	if isUnderLock && c.SecretDir == "" {
 		c.Endpoints[0] = cmp.Or(c.Endpoints[0], commandLineEndpoint)
 	}
 	c.CAFile = cmp.Or(c.CAFile, getenv("ETCDCTL_CACERT"))

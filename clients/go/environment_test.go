@@ -10,12 +10,12 @@ import (
 
 func TestEnvironmentSelectsOneSourceOfSettings(t *testing.T) {
 	for variables, want := range map[string]string{
-		"QUORATE_ENDPOINTS=own ETCDCTL_ENDPOINTS=lock ETCDCTL_USER=u:p QUORATE_FENCE=f": "[own]|||false|f",
-		"QUORATE_SECRET_DIR=dir ETCDCTL_ENDPOINTS=lock":                                 "[]|||false|",
-		"QUORATE_SECRET_DIR=dir ETCDCTL_ENDPOINTS=lock QUORATE_FENCE=f":                 "[lock]|||false|f",
-		"ETCDCTL_ENDPOINTS=lock ETCDCTL_USER=u:p:q ETCDCTL_INSECURE_TRANSPORT=false":    "[lock]|u|p:q|true|",
-		"ETCDCTL_ENDPOINTS=lock ETCDCTL_USER=u:v ETCDCTL_PASSWORD=p":                    "[lock]|u:v|p|false|",
-		"QUORATE_FENCE=f":                          "[127.0.0.1:2379]|||false|f",
+		"QUORATE_ENDPOINTS=own ETCDCTL_ENDPOINTS=lock ETCDCTL_USER=u:p QUORATE_FENCE=f": "[own]|||false",
+		"QUORATE_SECRET_DIR=dir ETCDCTL_ENDPOINTS=lock":                                 "[]|||false",
+		"QUORATE_SECRET_DIR=dir ETCDCTL_ENDPOINTS=lock QUORATE_FENCE=f":                 "[lock]|||false",
+		"ETCDCTL_ENDPOINTS=lock ETCDCTL_USER=u:p:q ETCDCTL_INSECURE_TRANSPORT=false":    "[lock]|u|p:q|true",
+		"ETCDCTL_ENDPOINTS=lock ETCDCTL_USER=u:v ETCDCTL_PASSWORD=p":                    "[lock]|u:v|p|false",
+		"QUORATE_FENCE=f":                          "[127.0.0.1:2379]|||false",
 		"ETCDCTL_INSECURE_SKIP_TLS_VERIFY=perhaps": `ETCDCTL_INSECURE_SKIP_TLS_VERIFY is "perhaps": set true or false`,
 	} {
 		values := map[string]string{}
@@ -27,7 +27,7 @@ func TestEnvironmentSelectsOneSourceOfSettings(t *testing.T) {
 		if err := c.readEnvironment(func(name string) string { return values[name] }); err != nil {
 			equal(t, err.Error(), want)
 		} else {
-			equal(t, fmt.Sprintf("%v|%s|%s|%t|%s", c.Endpoints, c.Username, c.Password, c.requiresTLS, c.fence), want)
+			equal(t, fmt.Sprintf("%v|%s|%s|%t", c.Endpoints, c.Username, c.Password, c.requiresTLS), want)
 		}
 	}
 }
@@ -37,8 +37,10 @@ func TestCommandOfQuoratectlLockInheritsItsConnectionAndFence(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	if fence := os.Getenv("QUORATE_FENCE"); fence != "" {
-		client := connect(t)
-		must(client.Put(ctx, "fence", fence))
+		client := connect(t, os.Getenv("ETCDCTL_ENDPOINTS"))
+		other := must(connect(t).Lock(ctx, "other", longTTL))
+		defer other.Release()
+		must(client.WithFence(other.Fence()).Put(ctx, "fence", fence))
 		fails(t, client.WriteRegister(ctx, "register", ""), ErrInvalidArgument, NotApplied)
 		return
 	}

@@ -30,8 +30,8 @@ var goroutineScopes struct {
 }
 
 // WithoutFence returns a context that is outside the scopes of all enclosing locks. It still ends when ctx does; to
-// prevent that, use [context.WithoutCancel]. A [Lock], a view from [Client.WithFence] and a client that was configured
-// with $QUORATE_FENCE keep their own fences.
+// prevent that, use [context.WithoutCancel]. A [Lock] and a view from [Client.WithFence] keep their own fences, and
+// $QUORATE_FENCE still applies.
 func WithoutFence(ctx context.Context) context.Context {
 	return context.WithValue(ctx, lockScopeKey{}, lockScope{ignoresGoroutine: true})
 }

@@ -18,11 +18,11 @@ type scoped struct{ channel channel }
 func newScope(c channel) *Scope { return &Scope{newKV(c), scoped{c}} }
 
 // WithFence returns a view whose writes are applied only while a lock is held, typically by another process. fence is
-// the result of [Lock.Fence], or several of them separated by commas, outermost first. It replaces the view's own
-// fences. Those of the caller's scope still apply. If it is empty or malformed, writes fail with ErrInvalidArgument.
+// the result of [Lock.Fence], or several of them separated by commas, outermost first. The view's other fences and
+// those of the caller's scope still apply. If it is empty or malformed, writes fail with ErrInvalidArgument.
 func (s scoped) WithFence(fence string) *Scope {
 	c := s.channel
-	c.fences = new(splitFences(fence))
+	c.fences = new(c.ownFences().plus(splitFences(fence)...))
 	if strings.TrimSpace(fence) == "" {
 		c.invalid = cmp.Or(c.invalid, notApplied(ErrInvalidArgument, "the fence is empty: pass the result of Lock.Fence"))
 	}

@@ -177,6 +177,23 @@ def test_the_command_of_quoratectl_lock_inherits_its_fence(quorate_member: Membe
     assert python(quorate_member, program, *wrapper).endswith("LOCK_LOST b'fenced'")
 
 
+def test_a_client_with_its_own_endpoints_and_fence_still_needs_the_inherited_lock(quorate_member: Member) -> None:
+    program = """
+        import os, quorate
+        os.environ["QUORATE_FENCE"] += "0"  # The token of no holder.
+        with quorate.Client(os.environ["ETCDCTL_ENDPOINTS"]) as client:
+            other = client.lock("other")
+            for view in (client, client.with_fence(other.fence)):
+                try:
+                    view.put("k", "stale")
+                except quorate.QuorateError as error:
+                    print(error.reason.name, end=" ")
+            print(client.get("k"))
+    """
+    wrapper = [PROGRAMS / "quoratectl", "--endpoints", quorate_member.endpoint, "lock", "lock", "--"]
+    assert python(quorate_member, program, *wrapper).endswith("LOCK_LOST LOCK_LOST None")
+
+
 def test_the_fixture_explains_why_a_member_does_not_start() -> None:
     with pytest.raises(FileNotFoundError, match="QUORATE_NODE"):
         Member(program="no-such-program")

@@ -323,3 +323,46 @@ impl Client {
         Ok(granted.id)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::Keys;
+
+    fn items(list: &Value) -> impl Iterator<Item = &Value> {
+        list.as_array().expect("a list").iter()
+    }
+
+    fn txn_of(operations: &Value) -> Txn {
+        items(operations).fold(Txn::new(), |txn, operation| {
+            let text = |field: &str| operation[field].as_str();
+            match (text("get"), text("put"), text("delete")) {
+                (Some(key), ..) => txn.get(key),
+                (_, Some(key), _) => txn.put(key, ""),
+                (.., Some(key)) => {
+                    txn.delete(Keys { key: bytes(key), range_end: bytes(text("range_end").unwrap_or("")) })
+                }
+                _ => {
+                    txn.operation(Request::RequestTxn(txn_of(&operation["then"]).otherwise(txn_of(&operation["else"]))))
+                }
+            }
+        })
+    }
+
+    #[test]
+    fn markers_have_the_values_that_all_libraries_share() {
+        let file = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../idempotency.json")).unwrap();
+        let cases: Value = serde_json::from_slice(&file).unwrap();
+        assert!(items(&cases["idempotency_markers"]).count() > 5);
+        for case in items(&cases["idempotency_markers"]) {
+            let shares = items(&case["shares"])
+                .map(|share| (share["participant"].as_str().unwrap(), txn_of(&share["operations"])));
+            let shares = Vec::from_iter(shares);
+            let value =
+                IdempotencyKey::new("k").marker_value(shares.iter().map(|(name, txn)| (*name, &txn.operations[..])));
+            assert_eq!(value, case["digest"].as_str().unwrap(), "{}", case["name"]);
+        }
+    }
+}

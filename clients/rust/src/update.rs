@@ -5,7 +5,7 @@
 //!
 //! `update` also runs again after a compaction. `update_across` reads each key with a read-only
 //! transaction, and also runs again after an abort that is retryable or has no stated cause.
-//! Attempts are at most 250 ms apart.
+//! Attempts are at most 250 ms apart, except after an abort.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -26,6 +26,8 @@ use crate::{Client, Error, KeyValue, Keys, Outcome, Reason, Result, Transaction,
 const LOCK_WAIT: Duration = Duration::from_secs(2);
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// The longest delay after an abort, as a multiple of the duration of the attempt.
+const ABORT_DELAY_FACTOR: u32 = 4;
 /// The participant name that is used for the keys of a single-cluster update.
 const LOCAL: &str = "";
 
@@ -404,23 +406,35 @@ struct Backoff {
     deadline: Instant,
     longest: Duration,
     attempts: u32,
+    attempt_began: Instant,
 }
 
 impl Backoff {
     fn new(client: &Client) -> Backoff {
-        Backoff { deadline: client.deadline(), longest: BACKOFF_MIN, attempts: 0 }
+        Backoff { deadline: client.deadline(), longest: BACKOFF_MIN, attempts: 0, attempt_began: Instant::now() }
     }
 
     async fn wait(&mut self, conflict: Error) -> Result<()> {
         self.attempts += 1;
-        let pause = self.longest.mul_f64(fastrand::f64());
+        let pause = self.longest_pause_after(&conflict).mul_f64(fastrand::f64());
         if Instant::now() + pause >= self.deadline {
             return Err(timeout_error(conflict, self.attempts));
         }
         tracing::debug!(attempts = self.attempts, error = %conflict, "running an update again");
         self.longest = BACKOFF_MAX.min(self.longest * 2);
         sleep(pause).await;
+        self.attempt_began = Instant::now();
         Ok(())
+    }
+
+    /// Returns the limit of the random delay. Attempts across clusters wait for each other's locks, so their duration
+    /// grows with the contention, and a fixed limit would let few of them commit.
+    fn longest_pause_after(&self, conflict: &Error) -> Duration {
+        if conflict.reason() != Reason::Aborted {
+            return self.longest;
+        }
+        let time_left = self.deadline.saturating_duration_since(Instant::now());
+        self.longest.max((self.attempt_began.elapsed() * ABORT_DELAY_FACTOR).min(time_left / 2))
     }
 }
 

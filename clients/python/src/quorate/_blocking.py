@@ -255,7 +255,7 @@ class Client(Keys):
     `interceptors` are gRPC client interceptors, which see every attempt.
 
     Without `endpoints` and `secret_dir`, the client uses $QUORATE_ENDPOINTS and $QUORATE_SECRET_DIR, or the connection
-    that `quoratectl lock` passes to its command, and fences its writes with $QUORATE_FENCE.
+    that `quoratectl lock` passes to its command. Every client fences its writes with $QUORATE_FENCE.
 
     If no endpoint works, the constructor fails at once with the cause for each.
     """

@@ -42,7 +42,7 @@ class CoreClient(Keys):
     def __init__(self, runtime: Runtime, config: Config, timeout: float) -> None:
         deadline_for(timeout, timeout)  # Validates the timeout.
         config = config.with_environment()
-        fences = split_fences(config.fence)
+        fences = split_fences(os.environ.get("QUORATE_FENCE", ""))
         super().__init__(Store(Session(Connection(runtime, config, timeout)), fences=fences))
 
     async def connect(self) -> None:

@@ -65,7 +65,6 @@ class Config:
     username: str | None
     password: str | None = field(repr=False)
     prefers_tls: bool = False
-    fence: str = ""
 
     def with_environment(self) -> "Config":
         """Complete a configuration without endpoints or a Secret. `quoratectl lock` exports the ETCDCTL variables."""
@@ -76,7 +75,7 @@ class Config:
         # `quoratectl lock` does not export its default endpoint.
         inherited = env("ETCDCTL_ENDPOINTS") or ("127.0.0.1:2379" if fence and not secret_dir else "")
         if endpoints or (secret_dir and not fence) or not inherited:
-            return replace(self, endpoints=endpoints, secret_dir=secret_dir, fence=fence)
+            return replace(self, endpoints=endpoints, secret_dir=secret_dir)
         username, password = env("ETCDCTL_USER", ""), env("ETCDCTL_PASSWORD")
         if not password:
             username, _, password = username.partition(":")
@@ -90,7 +89,6 @@ class Config:
             username=self.username or username,
             password=self.password or password,
             prefers_tls=env("ETCDCTL_INSECURE_TRANSPORT") == "false",
-            fence=fence,
         )
 
     def load(self, current: Settings | None = None) -> Settings:

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from . import op
 from ._encoding import Data, to_bytes
-from ._fence import split_fences
+from ._fence import distinct, split_fences
 from ._idempotency import Marker
 from ._proto import kv_pb2 as pb
 from ._proto.mvcc_pb2 import KeyValue
@@ -48,12 +48,13 @@ class Keys:
     def with_fence(self: AnyKeys, fence: str) -> AnyKeys:
         """Return a view whose writes succeed only while the lock with this `Lock.fence` is held, in any process.
 
-        Separate several fences with commas, outermost first. They replace the view's own fences. Those of the
-        enclosing `with` blocks still apply.
+        Separate several fences with commas, outermost first. The view's other fences and those of the enclosing
+        `with` blocks still apply.
         """
         if not fence.strip():
             raise ValueError("fence is empty: pass the fence of a lock, or call without_fence()")
-        return self._view(replace(self._store, fences=split_fences(fence)), self._marker)
+        fences = tuple(distinct([*self._store.fences, *split_fences(fence)]))
+        return self._view(replace(self._store, fences=fences), self._marker)
 
     def without_fence(self: AnyKeys) -> AnyKeys:
         """Return a view whose writes do not depend on a lock, even inside the `with` block of one."""

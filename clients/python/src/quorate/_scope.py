@@ -115,7 +115,7 @@ def _using(scope: _Scope) -> Iterator[None]:
 def without_fence() -> Iterator[None]:
     """Leave the blocks of all enclosing locks, also for the tasks and threads that are started meanwhile.
 
-    A lock object, a view from `with_fence` and a client that was configured with $QUORATE_FENCE keep their own fences.
+    A lock object and a view from `with_fence` keep their own fences, and $QUORATE_FENCE still applies.
     """
     scope = _current_scope()
     with _using(_Scope(excluded=scope.blocks + scope.excluded)):

@@ -65,11 +65,13 @@ impl Permission {
             ) => Permission::for_txn(txn),
             Command::Guarded { guard, write } => {
                 let mut needed = Permission::for_command(write);
-                needed.extend(guard.fence.iter().map(|fence| read_lock(&fence.lock_key)));
+                needed.extend(guard.fences.iter().map(|fence| read_lock(&fence.lock_key)));
                 needed.extend(guard.request.iter().map(|_| Permission::Lease));
                 needed
             }
-            Command::Transaction(TransactionCommand::BeginFenced { fence, .. }) => vec![read_lock(&fence.lock_key)],
+            Command::Transaction(TransactionCommand::BeginFenced { fences, .. }) => {
+                fences.iter().map(|fence| read_lock(&fence.lock_key)).collect()
+            }
             Command::LeaseRevoke { .. } => vec![Permission::Lease],
             Command::Auth(_) | Command::Restore(_) | Command::BumpRevision { .. } | Command::SetQuotas(_) => {
                 vec![Permission::Root]
