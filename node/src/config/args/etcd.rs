@@ -88,7 +88,7 @@ pub(super) const FLAGS: &[Flag] = &[
     )),
     no_effect("grpc-keepalive-min-time", "5s", "client pings are not rate-limited"),
     no_effect("grpc-keepalive-interval", "2h|2h0m0s", "idle connections are pinged every 60 s"),
-    no_effect("grpc-keepalive-timeout", "20s", "an unresponsive connection is closed after 20 s"),
+    no_effect("grpc-keepalive-timeout", "20s", "an unresponsive connection is closed after 90 s"),
     switch(no_effect("socket-reuse-port", "false", "a port cannot be shared between processes")),
     switch(no_effect("socket-reuse-address", "false", "address reuse is always enabled")),
     no_effect("raft-read-timeout", "5s", "a peer connection is replaced after 5 s without progress"),
