@@ -23,6 +23,12 @@ pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
     remembering(name.clone(), async move { Ok(tokio::net::lookup_host(name).await?.collect()) }).await
 }
 
+/// Whether a lookup failed with `EAI_AGAIN`. The standard library gives only its text, which differs in glibc and musl.
+fn is_temporary(error: &io::Error) -> bool {
+    let text = error.to_string();
+    text.contains("Temporary failure") || text.contains("Try again")
+}
+
 async fn remembering(
     name: EndpointName,
     lookup: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
@@ -32,8 +38,8 @@ async fn remembering(
         let found = lookup.await;
         let mut known = last_known();
         let earlier = known.remove(&name).unwrap_or_default();
-        // A name server that fails does not show that the name is gone. The standard library has only a text for that.
-        let is_outage = |error: &io::Error| error.to_string().contains("Temporary failure") && !earlier.is_empty();
+        // A name server that fails does not show that the name is gone.
+        let is_outage = |error: &io::Error| is_temporary(error) && !earlier.is_empty();
         let found = if found.as_ref().is_err_and(is_outage) { Ok(earlier) } else { found };
         if known.len() >= REMEMBERED_MAX {
             known.clear();
@@ -61,8 +67,10 @@ mod tests {
         let (name, addresses) = (("members.test".to_owned(), 1), vec![SocketAddr::from(([127, 0, 0, 1], 1))]);
         remembering(name.clone(), ready(Ok(addresses.clone()))).await.unwrap();
         assert_eq!(remembering(name.clone(), pending()).await.unwrap(), addresses);
-        let outage = io::Error::other("Temporary failure in name resolution");
-        assert_eq!(remembering(name.clone(), ready(Err(outage))).await.unwrap(), addresses);
+        for text in ["Temporary failure in name resolution", "Try again"] {
+            let outage = io::Error::other(format!("failed to lookup address information: {text}"));
+            assert_eq!(remembering(name.clone(), ready(Err(outage))).await.unwrap(), addresses);
+        }
         remembering(name.clone(), ready(Err(io::ErrorKind::NotFound.into()))).await.unwrap_err();
         remembering(name, pending()).await.unwrap_err();
     }
