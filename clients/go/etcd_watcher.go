@@ -42,6 +42,7 @@ func (e *etcdWatcher) Watch(ctx context.Context, key string, options ...clientv3
 	stop := context.AfterFunc(e.ctx, cancel)
 	op := clientv3.OpWatch(key, options...)
 	w := &etcdWatch{watch: e.client.newWatch(ctx, op), op: op}
+	w.outlastsStalls = true // Programs written for etcd do not expect a watch to end because of its connection.
 	if headers, _ := metadata.FromOutgoingContext(ctx); slices.Contains(headers[requireLeader[0]], requireLeader[1]) {
 		w.outageLimit = e.client.conn.config.Timeout
 	}

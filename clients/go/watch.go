@@ -13,11 +13,17 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
+// maxFruitlessStreams is how many resumed streams in a row may break before they deliver a response.
+const maxFruitlessStreams = 5
+
 // Watch returns once the watch exists, so it reports every later change. It takes etcd's options for the key range,
 // the start revision, previous values and filters.
 //
 // The sequence continues across failovers and new logins without gaps or repeats. It can be used once, and its last
 // element is an error: ErrCompacted or ErrRestored if events were lost. To stop, leave the loop or end ctx.
+//
+// The watch waits for an unreachable cluster for as long as necessary. It fails if members keep accepting it for the
+// client's timeout, but every stream breaks before it delivers anything.
 func (c *Client) Watch(ctx context.Context, key string, options ...clientv3.OpOption) (iter.Seq2[*clientv3.Event, error], error) {
 	w := c.newWatch(ctx, clientv3.OpWatch(key, options...))
 	opening, cancel := c.withTimeout(ctx)
@@ -43,6 +49,11 @@ type watch struct {
 	founding     string             // With this ID, a member refuses to resume the watch if the cluster was re-created.
 	route        route
 	closeStream  context.CancelFunc
+
+	// outlastsStalls makes the watch log a lack of progress instead of failing.
+	outlastsStalls   bool
+	interruptedAt    time.Time // When the first stream after the last progress broke, or zero.
+	fruitlessStreams int       // How many more streams have broken since then.
 
 	sending sync.Mutex // Serializes sends on stream, and its replacement.
 	stream  pb.Watch_WatchClient
@@ -117,6 +128,12 @@ func (w *watch) create(ctx context.Context) error {
 	if w.created != nil && w.origin != origin {
 		return notApplied(ErrRestored, "the cluster was replaced: read the keys and watch again")
 	}
+	// A member owes a response only to a watch that is behind. etcd, which has no founding ID, may never send one.
+	if w.founding != "" && response.Header.GetRevision() >= w.request.StartRevision {
+		w.requestProgress() // The response shows that the watch works, even if its keys have not changed.
+	} else {
+		w.interruptedAt = time.Time{}
+	}
 	w.created, w.origin, w.founding = response.Header, origin, cmp.Or(first(headers, "quorate-founding"), w.founding)
 	if w.request.StartRevision == 0 {
 		w.request.StartRevision = response.Header.GetRevision() + 1
@@ -152,6 +169,7 @@ func (w *watch) next() (*pb.WatchResponse, *Error) {
 		response, err := w.receive()
 		if err == nil {
 			w.request.StartRevision = max(w.request.StartRevision, reachedRevision(response)+1)
+			w.interruptedAt = time.Time{}
 			return response, nil
 		}
 		if failure := w.resume(classify(err)); failure != nil {
@@ -176,8 +194,36 @@ func (w *watch) resume(err *Error) *Error {
 	if !w.conn.report(w.route, err) && !err.isTransient() {
 		return err
 	}
+	if w.recordBrokenStream() {
+		if !w.outlastsStalls {
+			return notApplied(err.Reason, "the watch made no progress for %v (%s): watch again from revision %d",
+				w.conn.config.Timeout, err.Message, w.request.StartRevision)
+		}
+		w.warnOfStall(err)
+	}
+	warning := time.AfterFunc(w.conn.config.Timeout, func() { w.warnOfStall(err) })
+	defer warning.Stop()
 	w.conn.config.Logger.DebugContext(w.ctx, "resuming a watch", "revision", w.request.StartRevision, "reason", string(err.Reason))
 	return w.connect(w.ctx)
+}
+
+// recordBrokenStream counts a broken stream, and returns whether the watch has stalled.
+func (w *watch) recordBrokenStream() bool {
+	if w.interruptedAt.IsZero() {
+		w.interruptedAt = time.Now()
+		w.fruitlessStreams = 0
+	} else {
+		w.fruitlessStreams++
+	}
+	if w.fruitlessStreams < maxFruitlessStreams || time.Since(w.interruptedAt) < w.conn.config.Timeout {
+		return false
+	}
+	w.interruptedAt = time.Time{}
+	return true
+}
+
+func (w *watch) warnOfStall(cause *Error) {
+	w.conn.config.Logger.WarnContext(w.ctx, "a watch is making no progress", "cause", cause.Message)
 }
 
 func (w *watch) close() { w.closeStream() }

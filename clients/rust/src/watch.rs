@@ -9,12 +9,16 @@ use quorate_proto::etcdserverpb::{
     RangeResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::{Request, Streaming};
 
 use crate::client::trailer;
 use crate::retry::{CallKind, RetryDelay};
 use crate::{Client, Error, Event, Isolation, Keys, Outcome, Reason, Result};
+
+/// How many resumed streams in a row may break before they deliver a response.
+const FRUITLESS_STREAMS_MAX: u32 = 5;
 
 /// Delivers each change once, in order. Dropping it cancels the watch.
 #[derive(Debug)]
@@ -32,6 +36,15 @@ pub struct Watcher {
     stream: Option<EventStream>,
     events: VecDeque<Event>,
     delay: RetryDelay,
+    interruption: Option<Interruption>,
+}
+
+/// The time from a failure of a watch until it has received a response or has nothing left to receive.
+#[derive(Debug)]
+struct Interruption {
+    deadline: Instant,
+    accepted_streams: u32,
+    is_logged: bool,
 }
 
 /// If set, each value that is sent to the channel requests a progress notification from the member.
@@ -88,15 +101,29 @@ impl Client {
         if request.start_revision == 0 {
             request.start_revision = header.revision + 1;
         }
-        let (client, events, delay) = (self.clone(), VecDeque::new(), RetryDelay::default());
-        let (origin, founding) = (stream.origin, stream.founding.clone());
-        Ok(Watcher { client, request, origin, founding, progress_requests, stream: Some(stream), events, delay })
+        Ok(Watcher {
+            client: self.clone(),
+            request,
+            origin: stream.origin,
+            founding: stream.founding.clone(),
+            progress_requests,
+            stream: Some(stream),
+            events: VecDeque::new(),
+            delay: RetryDelay::default(),
+            interruption: None,
+        })
     }
 
     /// Completes when `keys` may have changed since `read`.
     pub(crate) async fn changed_since(&self, keys: Keys, read: &RangeResponse) -> Result<()> {
         let start_revision = read.header.unwrap_or_default().revision + 1;
-        let event = async { self.watch_with(WatchCreateRequest { start_revision, ..keys.into() }).await?.next().await };
+        let event = async {
+            match self.watch_with(WatchCreateRequest { start_revision, ..keys.into() }).await?.next().await {
+                // A stalled watch may hide a change.
+                Err(error) if error.is_transient() => Ok(()),
+                event => event.map(drop),
+            }
+        };
         match event.await {
             Err(error) if !matches!(error.reason(), Reason::Compacted | Reason::Restored) => Err(error),
             _ => Ok(()),
@@ -128,7 +155,7 @@ impl Client {
         progress: ProgressRequests,
     ) -> Result<(EventStream, WatchResponse)> {
         let (open, closed) = oneshot::channel();
-        let mut request = Request::new(request_stream(request, progress).take_until(closed));
+        let mut request = Request::new(request_stream(request, founding.is_some(), progress).take_until(closed));
         // With this header, a partitioned member ends the stream instead of leaving it open without events.
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         if let Some(founding) = founding {
@@ -147,13 +174,22 @@ impl Client {
 }
 
 /// Returns the request stream of one watch. The stream stays open until it is dropped.
-fn request_stream(create: WatchCreateRequest, progress: ProgressRequests) -> impl Stream<Item = WatchRequest> + Send {
+///
+/// A resumed stream begins with a progress request. The response shows that the watch works, even if its keys do not
+/// change.
+fn request_stream(
+    create: WatchCreateRequest,
+    is_resumed: bool,
+    progress: ProgressRequests,
+) -> impl Stream<Item = WatchRequest> + Send {
     let progress = stream::unfold(progress, |progress| async move {
         let mut progress = progress?;
         progress.changed().await.ok()?;
         Some((RequestUnion::ProgressRequest(WatchProgressRequest {}), Some(progress)))
     });
-    let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(progress).chain(stream::pending());
+    let first_progress = is_resumed.then_some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+    let first = std::iter::once(RequestUnion::CreateRequest(create)).chain(first_progress);
+    let requests = stream::iter(first).chain(progress).chain(stream::pending());
     requests.map(|request| WatchRequest { request_union: Some(request) })
 }
 
@@ -190,7 +226,9 @@ fn cancellation(response: &WatchResponse) -> Error {
 impl Watcher {
     /// Waits for the next change, reconnecting for as long as necessary. This method is cancel safe.
     ///
-    /// It fails with [`Reason::Compacted`] or [`Reason::Restored`] if changes are no longer available.
+    /// It fails with [`Reason::Compacted`] or [`Reason::Restored`] if changes are no longer available. It also
+    /// fails if members keep accepting the watch for the client's timeout, but every stream breaks before it delivers
+    /// anything. After that error, another call continues at the same revision.
     pub async fn next(&mut self) -> Result<Event> {
         loop {
             if let Some(event) = self.events.pop_front() {
@@ -214,9 +252,30 @@ impl Watcher {
             if !error.is_transient() && !was_rotated {
                 return Err(error);
             }
+            self.report_if_stalled(&error)?;
             tracing::debug!(%error, start_revision = self.request.start_revision, "reopening a watch");
             self.delay.wait_after(&error).await;
         }
+    }
+
+    /// After the client's timeout without progress, fails if streams keep breaking, and otherwise logs a warning.
+    fn report_if_stalled(&mut self, error: &Error) -> Result<()> {
+        let deadline = self.client.deadline();
+        let interruption =
+            self.interruption.get_or_insert(Interruption { deadline, accepted_streams: 0, is_logged: false });
+        if Instant::now() < interruption.deadline {
+            return Ok(());
+        }
+        let problem = format!("the watch made no progress for {:?} ({})", self.client.timeout, error.message());
+        if interruption.accepted_streams >= FRUITLESS_STREAMS_MAX {
+            self.interruption = None;
+            let remedy = format!("watch again from revision {}", self.request.start_revision);
+            return Err(Error::new(error.reason(), format!("{problem}: {remedy}")));
+        }
+        if !std::mem::replace(&mut interruption.is_logged, true) {
+            tracing::warn!("{problem}");
+        }
+        Ok(())
     }
 
     /// The same events as a stream, which ends after its first error.
@@ -226,10 +285,16 @@ impl Watcher {
 
     async fn advance(&mut self) -> Result<WatchUpdate> {
         let Some(stream) = &mut self.stream else {
-            let (stream, _) =
+            let (stream, created) =
                 self.client.open_watch(&self.request, self.founding.as_ref(), &self.progress_requests).await?;
             if stream.origin != self.origin {
                 return Err(Error::new(Reason::Restored, "the cluster was replaced; read the keys and watch again"));
+            }
+            // A member owes a response only to a watch that is behind. etcd, which has no founding ID, may send none.
+            let is_behind = created.header.unwrap_or_default().revision >= self.request.start_revision;
+            match &mut self.interruption {
+                Some(interruption) if is_behind && self.founding.is_some() => interruption.accepted_streams += 1,
+                _ => self.interruption = None,
             }
             self.founding = stream.founding.clone().or(self.founding.take());
             self.stream = Some(stream);
@@ -242,6 +307,7 @@ impl Watcher {
         let received = last.map_or(response.header.unwrap_or_default().revision, |kv| kv.mod_revision);
         self.request.start_revision = self.request.start_revision.max(received + 1);
         self.delay = RetryDelay::default();
+        self.interruption = None;
         Ok(WatchUpdate::Advanced { events: response.events, revision: self.request.start_revision - 1 })
     }
 }

@@ -15,6 +15,18 @@ from ._retry import MAX_BACKOFF, MAX_LOGINS, MAX_REPLICA_BACKOFF, MIN_BACKOFF, R
 from ._runtime import log, on_drop
 from ._store import Store
 
+# How many resumed streams in a row may break before they deliver a response.
+MAX_FRUITLESS_STREAMS = 5
+
+
+class _Interruption:
+    """The time from a failure of a watch until it has received a response or has nothing left to receive."""
+
+    def __init__(self, timeout: float) -> None:
+        self.deadline = Deadline(timeout)
+        self.accepted_streams = 0
+        self.is_logged = False
+
 
 class Feed:
     """The responses of one watch, across any number of streams. A cancelled `receive` loses none of them."""
@@ -30,6 +42,7 @@ class Feed:
         self._open: tuple[Route, Stream] | None = None
         self._origin, self._logins, self._backoff = 0, 0, MIN_BACKOFF
         self._founding = ""  # With this ID, a member refuses to resume the watch if the cluster was re-created.
+        self._interruption: _Interruption | None = None
 
     @property
     def is_closed(self) -> bool:
@@ -71,7 +84,8 @@ class Feed:
         if self._open is None:
             request, headers = WatchRequest(create_request=self._request), [*route.login.headers, REQUIRE_LEADER]
             headers += [("resume-founding", self._founding)] if self._founding else []
-            self._open = route, route.link.stream("/etcdserverpb.Watch/Watch", request, headers, duplex=self._is_duplex)
+            duplex = self._is_duplex or bool(self._founding)  # A resumed stream sends a progress request.
+            self._open = route, route.link.stream("/etcdserverpb.Watch/Watch", request, headers, duplex=duplex)
 
     async def _recover(self, error: QuorateError, deadline: Deadline) -> None:
         current, self.error = self._open, with_outcome(error, Outcome.NOT_APPLIED)
@@ -80,11 +94,27 @@ class Feed:
         self._logins += has_new_login
         if error.reason not in TRANSIENT and not (has_new_login and self._logins <= MAX_LOGINS):
             raise with_outcome(error, Outcome.NOT_APPLIED) from None
+        self._report_if_stalled(error)
         log.debug("resuming a watch after %s", error.reason.name)
         if error.reason is Reason.REPLICA:
             self._backoff, self._logins = min(self._backoff, MAX_REPLICA_BACKOFF), 0
         backoff, self._backoff = self._backoff, min(2 * self._backoff, MAX_BACKOFF)
         await self._connection.pause(min(backoff, deadline.left))
+
+    def _report_if_stalled(self, error: QuorateError) -> None:
+        """After the client's timeout without progress, raise an error if streams keep breaking, or else log it."""
+        timeout = self._connection.timeout
+        interruption = self._interruption = self._interruption or _Interruption(timeout)
+        if interruption.deadline.left > 0:
+            return
+        problem = f"the watch made no progress for {timeout:g} s ({error.message})"
+        if interruption.accepted_streams >= MAX_FRUITLESS_STREAMS:
+            self._interruption = None
+            remedy = f"watch again with start_revision={self._request.start_revision}"
+            raise NotAppliedError(error.reason, f"{problem}: {remedy}") from None
+        if not interruption.is_logged:
+            interruption.is_logged = True
+            log.warning("%s", problem)
 
     def _accept(self, response: WatchResponse, stream: Stream) -> WatchResponse:
         if response.canceled:
@@ -96,8 +126,16 @@ class Feed:
             if self._origin not in (0, origin):
                 raise NotAppliedError(Reason.RESTORED, "the cluster was replaced: read the keys and watch again")
             self._origin, self._logins, self._backoff = origin, 0, MIN_BACKOFF
+            # A member owes a response only to a watch that is behind. etcd, which has no founding ID, may send none.
+            if self._interruption and self._founding and response.header.revision >= self._request.start_revision:
+                self._interruption.accepted_streams += 1
+                self.request_progress()  # The response shows that the watch works, even if its keys have not changed.
+            else:
+                self._interruption = None
             self._founding = (stream.headers or {}).get("quorate-founding", self._founding)
             self.error = None
+        else:
+            self._interruption = None
         if response.events:
             self._request.start_revision = response.events[-1].kv.mod_revision + 1
         elif not response.created or self._request.start_revision == 0:
@@ -119,7 +157,9 @@ def _cancellation(response: WatchResponse) -> QuorateError:
 class Watch(AsyncIterator[Event]):
     """An iterator of events that continues across failovers and new logins without gaps or repeats.
 
-    It raises an error with reason COMPACTED or RESTORED if events were lost.
+    It raises an error with reason COMPACTED or RESTORED if events were lost. It waits for an unreachable cluster for as
+    long as necessary, but fails if members keep accepting it for the client's timeout and every stream breaks before it
+    delivers anything.
     """
 
     def __init__(self, store: Store, request: WatchCreateRequest) -> None:
