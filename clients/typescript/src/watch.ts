@@ -75,7 +75,9 @@ class Feed {
         if (this.#current) return this.#accept(await this.#current.stream.read());
         const isResumed = this.#origin !== undefined;
         const created = await this.#openStream(deadline);
-        if (!isResumed || created.events.length > 0) return created;
+        // A watch that is not behind gets no further response until the next write, so its interruption ends here.
+        const isCaughtUp = (created.header?.revision ?? 0n) < this.nextRevision;
+        if (!isResumed || isCaughtUp || created.events.length > 0) return created;
       } catch (caught) {
         const error = withOutcome(expectQuorateError(caught), "NOT_APPLIED");
         const route = this.#dropStream();

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { op, type Watch } from "@quorate/client";
 
@@ -50,6 +51,19 @@ test("a watch fails if its member accepts it again and again without progress", 
   const client = await connectTo(t, [await startFake(t, { "/etcdserverpb.Watch/Watch": respond(created) })]);
   const watch = await eventually(() => client.watch("k", { timeoutMs: 1000 }));
   await assert.rejects(watch.next(), { reason: "UNAVAILABLE", message: /no progress/ });
+});
+
+test("a watch that is up to date outlasts any number of short streams", async (t) => {
+  const createdAtRevision1 = "0a0218011801";
+  let streams = 0;
+  const accept = respond(createdAtRevision1);
+  const fake = await startFake(t, { "/etcdserverpb.Watch/Watch": (call) => (streams++, accept(call)) });
+  const client = await connectTo(t, [fake]);
+  const watch = await eventually(() => client.watch("k", { timeoutMs: 3000 }));
+  const waiting = watch.next();
+  await Promise.race([waiting, sleep(5000).then(() => eventually(() => assert.ok(streams > 5)))]);
+  watch.close();
+  assert.equal((await waiting).done, true);
 });
 
 test("closing a watch, aborting its signal or closing its client ends a waiting iteration", async (t) => {
