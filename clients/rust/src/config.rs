@@ -34,7 +34,7 @@ pub struct ClientConfig {
     pub dial_timeout: Duration,
     /// The client pings a member from which it has received nothing for this long.
     pub keepalive_time: Duration,
-    /// The client fails over if a ping is not answered within this time.
+    /// The client fails over if it then receives nothing for this long, neither the answer nor other data.
     pub keepalive_timeout: Duration,
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::{Request, Response, Uri};
+use http_body_util::BodyExt;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::pki_types::ServerName;
@@ -17,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
 
+use super::liveness::{Liveness, MonitoredSocket, OpenCall};
 use super::names;
 use super::probe::QuorumProbe;
 use crate::config::{LoadedConfig, socket_path, url};
@@ -28,6 +30,8 @@ const STAGGER: Duration = Duration::from_millis(250);
 /// much larger, which lets other calls proceed.
 const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 1 << 30;
+/// Turns off hyper's time limit for the response to a ping. [`MonitoredSocket`] limits silence instead.
+const PING_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 
 /// A starting member recognizes a plain-text connection for a diagnosis by this window size.
 const DIAGNOSIS_STREAM_WINDOW: u32 = 0x0020_5144;
@@ -49,9 +53,16 @@ impl std::ops::Deref for DialOptions {
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
+/// The sending side of an HTTP/2 connection.
+#[derive(Debug)]
+struct RequestSender {
+    http2: http2::SendRequest<Body>,
+    liveness: Arc<Liveness>,
+}
+
 /// A connection to one member.
 pub(super) struct MemberLink {
-    sender: http2::SendRequest<Body>,
+    sender: RequestSender,
     is_for_diagnosis: bool,
     pub endpoint: Uri,
     pub config: Arc<LoadedConfig>,
@@ -64,7 +75,7 @@ pub(super) struct MemberLink {
 
 impl MemberLink {
     pub fn is_closed(&self) -> bool {
-        self.sender.is_closed()
+        self.sender.http2.is_closed()
     }
 
     pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>> {
@@ -75,12 +86,18 @@ impl MemberLink {
     }
 }
 
-async fn send(sender: &http2::SendRequest<Body>, endpoint: &Uri, mut request: Request<Body>) -> Result<Response<Body>> {
+async fn send(sender: &RequestSender, endpoint: &Uri, mut request: Request<Body>) -> Result<Response<Body>> {
     let mut uri = endpoint.clone().into_parts();
     uri.path_and_query = request.uri().path_and_query().cloned();
     *request.uri_mut() = Uri::from_parts(uri).map_err(|error| Error::configuration(error.to_string()))?;
-    match sender.clone().try_send_request(request).await {
-        Ok(response) => Ok(response.map(Body::new)),
+    let call = OpenCall::begin(&sender.liveness);
+    match sender.http2.clone().try_send_request(request).await {
+        Ok(response) => Ok(response.map(|body| {
+            Body::new(body.map_frame(move |frame| {
+                call.record_read();
+                frame
+            }))
+        })),
         Err(mut error) => {
             let outcome = if error.take_message().is_some() { Outcome::NotApplied } else { Outcome::Unknown };
             let message = format!("endpoint {}: {}", url(endpoint), root_cause(&error.into_error()));
@@ -142,7 +159,7 @@ async fn one(
     tls: Option<&TlsConnector>,
     round: usize,
     probe: Option<&QuorumProbe>,
-) -> Result<http2::SendRequest<Body>> {
+) -> Result<RequestSender> {
     let mut addresses = match socket_path(endpoint) {
         // Pass a placeholder address, because `open_socket` ignores the address for a Unix socket.
         Some(_) => vec![SocketAddr::from(([0, 0, 0, 0], 0))],
@@ -163,7 +180,7 @@ async fn any_address(
     tls: Option<&TlsConnector>,
     addresses: Vec<SocketAddr>,
     probe: Option<&QuorumProbe>,
-) -> Result<http2::SendRequest<Body>> {
+) -> Result<RequestSender> {
     let mut untried = addresses.into_iter();
     let (mut attempts, mut causes, mut reason) = (FuturesUnordered::new(), Vec::<String>::new(), Reason::Unavailable);
     loop {
@@ -203,7 +220,7 @@ async fn one_address(
     endpoint: &Uri,
     tls: Option<&TlsConnector>,
     address: SocketAddr,
-) -> Result<http2::SendRequest<Body>> {
+) -> Result<RequestSender> {
     let tls = tls.filter(|_| is_https(endpoint));
     let socket = open_socket(options, endpoint, tls, address).await?;
     let cause = match handshake(options, endpoint, socket).await {
@@ -271,11 +288,13 @@ async fn handshake(
     options: &DialOptions,
     endpoint: &Uri,
     socket: Box<dyn Socket>,
-) -> Result<http2::SendRequest<Body>, tower::BoxError> {
+) -> Result<RequestSender, tower::BoxError> {
+    let socket = MonitoredSocket::new(socket, options.keepalive_time.saturating_add(options.keepalive_timeout));
+    let liveness = socket.liveness.clone();
     let (mut sender, driver) = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(options.keepalive_time)
-        .keep_alive_timeout(options.keepalive_timeout)
+        .keep_alive_timeout(PING_TIMEOUT)
         .initial_stream_window_size(if options.is_for_diagnosis { DIAGNOSIS_STREAM_WINDOW } else { STREAM_WINDOW })
         .initial_connection_window_size(CONNECTION_WINDOW)
         .handshake(TokioIo::new(socket))
@@ -287,13 +306,14 @@ async fn handshake(
     uri.path_and_query = Some("/grpc.health.v1.Health/Check".parse()?);
     let probe = Request::post(uri).header("content-type", "application/grpc").header("te", "trailers");
     let empty_message = Body::new("\0".repeat(5));
+    let _call = OpenCall::begin(&liveness);
     let response = sender.send_request(probe.body(empty_message)?).await?;
     if response.status().is_server_error() {
         // A member that has not started gives its reason.
         let refusal = tonic::Status::from_header_map(response.headers());
         return Err(refusal.map_or_else(|| format!("HTTP status {}", response.status()).into(), Into::into));
     }
-    Ok(sender)
+    Ok(RequestSender { http2: sender, liveness })
 }
 
 fn tls_failure(error: &std::io::Error) -> Error {

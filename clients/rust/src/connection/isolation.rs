@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::dial::{self, DialOptions, MemberLink};
 use super::probe::{self, QuorumProbe};
@@ -60,8 +60,11 @@ pub(super) async fn replacement(config: &DialOptions, link: &MemberLink, probe: 
     let search = async {
         sleep(PROBE_TIMEOUT).await;
         // The probe may merely be queued behind a large transfer, which a failover would restart. A ping sent now is
-        // queued behind the transfer and the probe, so wait for the ping's response before failing over.
+        // queued behind the transfer and the probe, so wait for the ping's response before failing over. Its headers
+        // can overtake the probe's response, so then wait twice as long again.
+        let sent = Instant::now();
         link.send(probe::ping().ok()?).await.ok()?;
+        sleep(2 * sent.elapsed()).await;
         let other = dial::any(config, &mut (link.turn + 1), Some(probe)).await.ok()?;
         sleep(GRACE).await;
         Some(other)

@@ -2,6 +2,7 @@
 
 mod dial;
 mod isolation;
+mod liveness;
 mod members;
 mod names;
 mod probe;

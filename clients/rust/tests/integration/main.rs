@@ -10,7 +10,9 @@ mod lock_scopes;
 mod locks;
 mod reads;
 mod scenarios;
+mod slow_links;
 mod transactions;
+mod tunnel;
 mod updates;
 mod writes;
 
