@@ -14,10 +14,7 @@ import (
 )
 
 const (
-	// gRPC's own keepalive interval cannot be shorter than ten seconds.
-	pingInterval = time.Second
-	pingTimeout  = 3 * time.Second
-	// drainTime is how long calls may continue on a link that was replaced.
+	// drainTime is the least time for which calls may continue on a link that was replaced.
 	drainTime = 3 * time.Second
 	// minLinkAge limits the rate of new connections during an election.
 	minLinkAge = 100 * time.Millisecond
@@ -159,10 +156,10 @@ func (c *connection) monitor(l *link) {
 	for sleep(c.ctx, pingInterval) {
 		c.reload()
 		if c.link.Load() != l || !c.isUsable(l) {
-			sleep(c.ctx, drainTime)
+			l.drain(c.ctx)
 			return
 		}
-		if err := l.ping(c.ctx, pingTimeout); err != nil {
+		if err := l.pingUntilSilent(c.ctx); err != nil {
 			c.logDeparture(l, err.Error())
 			return
 		}

@@ -35,6 +35,8 @@ type link struct {
 	address  string
 	opened   time.Time
 	activity activity
+	// hasReceived is set whenever bytes arrive.
+	hasReceived *atomic.Bool
 	// isQuorate is set once a response has had a session token, which etcd does not send.
 	isQuorate atomic.Bool
 }
@@ -80,14 +82,17 @@ func dialAddress(ctx context.Context, s *settings, index int, address string) (*
 	if member.secure {
 		security, hint = credentials.NewTLS(s.tls), "check the scheme, the CA and the client certificate"
 	}
-	var wasAccepted atomic.Bool
+	var wasAccepted, hasReceived atomic.Bool
 	options := []grpc.DialOption{
 		grpc.WithTransportCredentials(security),
 		grpc.WithNoProxy(),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			socket, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 			wasAccepted.Store(err == nil)
-			return socket, err
+			if err != nil {
+				return nil, err
+			}
+			return observedSocket{socket, &hasReceived}, nil
 		}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 	}
@@ -95,7 +100,7 @@ func dialAddress(ctx context.Context, s *settings, index int, address string) (*
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", member.address, err)
 	}
-	result := &link{ClientConn: conn, settings: s, index: index, address: address, opened: time.Now()}
+	result := &link{ClientConn: conn, settings: s, index: index, address: address, opened: time.Now(), hasReceived: &hasReceived}
 	if err := result.ping(ctx, dialTimeout); err != nil {
 		conn.Close()
 		cause := status.Convert(err).Message()

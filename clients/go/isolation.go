@@ -89,9 +89,11 @@ func (c *connection) replacement(l *link) *link {
 		return nil
 	}
 	// The probe may be queued behind a large transfer, which a failover would only restart. A ping sent now is queued
-	// behind both, so wait for any response to it first.
+	// behind both, so wait for any response to it first. Flow control can hold back the probe's response for longer
+	// than the ping's, so then wait twice as long again.
+	sent := time.Now()
 	_, _ = grpc_health_v1.NewHealthClient(l).Check(ctx, &grpc_health_v1.HealthCheckRequest{})
-	if ctx.Err() != nil || l.GetState() != connectivity.Ready {
+	if !sleep(ctx, 2*time.Since(sent)) || l.GetState() != connectivity.Ready {
 		return nil
 	}
 	other, err := dialAny(ctx, c.settings.Load(), l.index+1, (*link).probe)
