@@ -17,9 +17,8 @@ from ._proto.auth_pb2 import AuthenticateRequest, AuthenticateResponse
 from ._runtime import Headers, Runtime, SingleFlight, log
 
 PING_INTERVAL = 1.0
-PING_TIMEOUT = 3.0
 LOGIN_TIMEOUT = 30.0
-# How long calls may continue on a link that was replaced.
+# The least time for which calls may continue on a link that was replaced.
 DRAIN_TIME = 3.0
 # Limits the rate of new connections during an election.
 MIN_LINK_AGE = 0.1
@@ -133,14 +132,26 @@ class Connection:
             while not await self.pause(PING_INTERVAL):
                 self._reload()
                 if self._usable_link() is not link:
-                    await self.pause(DRAIN_TIME)
+                    await self._drain(link)
                     return
-                if cause := await link.ping(PING_TIMEOUT):
+                if cause := await link.ping(None):
                     if not link.is_closed:
                         log.info("leaving %s", cause)
                     return
         finally:
             await link.close()
+
+    async def _drain(self, link: Link) -> None:
+        """Wait until the calls on a replaced link have had time to finish.
+
+        The wait continues while pings are slow, because a transfer is then in progress, which would only start again on
+        the next link.
+        """
+        await self.pause(DRAIN_TIME)
+        while link.has_open_calls and not self.closed.is_set():
+            sent = time.monotonic()
+            if await link.ping(None) or time.monotonic() - sent < PING_INTERVAL:
+                return
 
     async def _watch_quorum(self, link: Link) -> None:
         """Close the link if its member is isolated. That makes its calls and streams move to the replacement."""

@@ -5,6 +5,8 @@ client therefore probes it while calls are open, and fails over only to a member
 or a cluster-wide overload interrupts no call.
 """
 
+import time
+
 from ._config import Settings
 from ._dial import dial
 from ._errors import QuorateError
@@ -35,8 +37,10 @@ async def replacement(link: Link, settings: Settings, headers: Headers, closed: 
         if await passed.wait(PROBE_TIMEOUT):
             return None
         # The probe may be queued behind a large transfer, which a failover would only restart. A ping sent now is
-        # queued behind both, so wait for its response first.
-        if await link.ping(SEARCH_TIMEOUT) or passed.is_done:
+        # queued behind both, so wait for its response first. Flow control can hold back the probe's response for longer
+        # than the ping's, so then wait twice as long again. Both waits must end before the probe times out.
+        sent = time.monotonic()
+        if await link.ping((SEARCH_TIMEOUT - PROBE_TIMEOUT) / 3) or await passed.wait(2 * (time.monotonic() - sent)):
             return None
         other = await dial(runtime, settings, link.index + 1, closed, lambda one: one.probe(headers, SEARCH_TIMEOUT))
         if await passed.wait(GRACE):

@@ -16,6 +16,21 @@ from ._proto.lease_pb2 import LeaseTimeToLiveRequest
 from ._runtime import Headers, Job, RawStream, Reply, Runtime
 from ._trust import usable_roots
 
+# gRPC closes a connection on which no bytes have arrived for this many seconds.
+SILENCE_LIMIT = 4
+# grpcio does not show how many bytes arrive, but its keepalive timer restarts with every read. These options turn that
+# timer into a limit on silence. The client's own pings make a quiet member send something.
+_SILENCE_OPTIONS = (
+    ("grpc.keepalive_time_ms", SILENCE_LIMIT * 1000),
+    # Do not wait for the answer to the keepalive ping, which a proxy would give on behalf of a frozen member.
+    ("grpc.http2.ping_timeout_ms", 0),
+    ("grpc.http2.max_pings_without_data", 0),
+    # Sets TCP_USER_TIMEOUT, which covers a blocked write. gRPC sends no ping during one.
+    ("grpc.keepalive_timeout_ms", SILENCE_LIMIT * 1000),
+    # The pings that measure the bandwidth would have the same timeout, so use a fixed flow control window instead.
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", 4 << 20),
+)
 _SILENT = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
 # Has the same encoding as MemberListRequest(linearizable=True).
 _LINEARIZABLE = BoolValue(value=True)
@@ -76,6 +91,7 @@ class Link:
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.max_receive_message_length", -1),
             ("grpc.enable_http_proxy", 0),
+            *_SILENCE_OPTIONS,
         ]
         if settings.server_name:
             options.append(("grpc.ssl_target_name_override", settings.server_name))
@@ -127,10 +143,14 @@ class Link:
         """Send the first request. The caller must cancel the stream, even after it has failed."""
         return Stream(self.runtime, self._channel.stream(method, request, headers, duplex=duplex), self._open_calls)
 
+    @property
+    def has_open_calls(self) -> bool:
+        return bool(self._open_calls)
+
     def needs_probe(self) -> bool:
         """Whether a call is open, or a call has timed out or was cancelled since the last check."""
         has_given_up, self._has_given_up = self._has_given_up, False
-        return has_given_up or bool(self._open_calls)
+        return has_given_up or self.has_open_calls
 
     async def probe(self, headers: Headers, timeout: float) -> str | None:
         """Return None if the member answers a linearizable read, which needs a quorum, and otherwise the cause.
@@ -144,10 +164,11 @@ class Link:
                 return f"{self.address}: {error.message}"
         return None
 
-    async def ping(self, timeout: float) -> str | None:
+    async def ping(self, timeout: float | None) -> str | None:
         """Return None if the member responds, and otherwise the cause.
 
         An error counts as a response, because a member without a leader still serves registers and weak reads.
+        Without a timeout, the ping waits behind other data until the link has been silent for `SILENCE_LIMIT`.
         """
         try:
             await self._channel.call("/grpc.health.v1.Health/Check", Empty(), (), timeout)
