@@ -6,15 +6,15 @@ import { NEEDS_ANOTHER_MEMBER } from "./error-table.js";
 import { closedError, expectQuorateError, hasReason, notApplied, type QuorateError, withOutcome } from "./errors.js";
 import { Auth } from "./generated/etcd/etcdserverpb/auth_pb.js";
 import type { Headers, Link } from "./link.js";
+import { PING_INTERVAL_MS } from "./liveness.js";
 import { Deadline, onAbort, resultBefore, sharedController, sleep } from "./time.js";
 
 const DIAL_TIMEOUT_MS = 5_000;
 const LOGIN_TIMEOUT_MS = 30_000;
-const CHECK_INTERVAL_MS = 1_000;
-const CHECK_TIMEOUT_MS = 3_000;
+const PROBE_TIMEOUT_MS = 3_000;
 /** How long a member may take to reach a quorum before other members are tried. */
 const QUORUM_TIMEOUT_MS = 1_000;
-/** How long calls may continue on a link that was replaced. */
+/** The least time for which calls may continue on a link that was replaced. */
 const DRAIN_MS = 3_000;
 /** Limits the rate of new connections during an election. */
 const MIN_LINK_AGE_MS = 100;
@@ -140,14 +140,14 @@ export class Connection {
   async #monitor(link: Link): Promise<void> {
     try {
       while (this.#usableLink() === link) {
-        await sleep(CHECK_INTERVAL_MS, link.closed, { isBackground: true });
+        await sleep(PING_INTERVAL_MS, link.closed, { isBackground: true });
         this.#reloadSettings();
-        await link.ping(CHECK_TIMEOUT_MS);
+        await link.pingUntilSilent();
         if (link.hasOpenCalls && (await this.#replaceIfIsolated(link))) return;
       }
-      await sleep(DRAIN_MS, link.closed, { isBackground: true });
+      await drain(link);
     } catch {
-      // The member did not answer the ping.
+      // The link is silent or broken.
     } finally {
       link.close();
     }
@@ -159,21 +159,50 @@ export class Connection {
    */
   async #replaceIfIsolated(link: Link): Promise<boolean> {
     const headers = this.#login?.headers ?? {};
-    const reachesQuorum = () =>
-      link.probeQuorum(headers, QUORUM_TIMEOUT_MS).then(
-        () => true,
-        () => false,
-      );
-    if (await reachesQuorum()) return false;
-    const check = (candidate: Link) => candidate.probeQuorum(headers, CHECK_TIMEOUT_MS);
+    if (!(await seemsIsolated(link, headers))) return false;
+    const check = (candidate: Link) => candidate.probeQuorum(headers, PROBE_TIMEOUT_MS);
     const other = await dial(this.#settings, link, check, this.closed).catch(() => undefined);
     if (!other) return false;
     // Ask again, because all members recover at about the same time after an election.
-    if ((await reachesQuorum()) || this.#link !== link) {
+    const isStillIsolated = await seemsIsolated(link, headers).catch(() => true);
+    if (!isStillIsolated || this.#link !== link) {
       other.close();
       return false;
     }
     this.#adopt(other);
     return true;
   }
+}
+
+/** Returns whether the member fails a quorum probe for another reason than a slow link. Fails if the link is silent. */
+async function seemsIsolated(link: Link, headers: Headers): Promise<boolean> {
+  const deadline = new Deadline(PROBE_TIMEOUT_MS);
+  const probe = link.probeQuorum(headers, PROBE_TIMEOUT_MS).then(
+    () => true,
+    () => false,
+  );
+  const hasPassed = await resultBefore(new Deadline(QUORUM_TIMEOUT_MS), probe);
+  if (hasPassed !== undefined) return !hasPassed;
+  // The probe may be queued behind a large transfer, which a failover would only restart. A ping sent now is queued
+  // behind both, so wait for its response first. Flow control can hold back the probe's response for longer than the
+  // ping's, so then wait twice as long again.
+  const pingMs = await measurePingMs(link);
+  return !(await resultBefore(new Deadline(2 * pingMs), probe)) && !deadline.hasPassed;
+}
+
+/**
+ * Waits until the calls on a replaced link have had time to finish. The wait continues while pings are slow, because a
+ * transfer is then in progress, which would only start again on the next link.
+ */
+async function drain(link: Link): Promise<void> {
+  await sleep(DRAIN_MS, link.closed, { isBackground: true });
+  while (link.hasOpenCalls) {
+    if ((await measurePingMs(link)) < PING_INTERVAL_MS) return;
+  }
+}
+
+async function measurePingMs(link: Link): Promise<number> {
+  const sentAt = performance.now();
+  await link.pingUntilSilent();
+  return performance.now() - sentAt;
 }

@@ -14,6 +14,7 @@ import { expectQuorateError, hasReason, notApplied, withOutcome } from "./errors
 import { Cluster } from "./generated/etcd/etcdserverpb/cluster_pb.js";
 import { Lease } from "./generated/etcd/etcdserverpb/lease_pb.js";
 import { Health } from "./generated/grpc/health/v1/health_pb.js";
+import { awaitUnlessSilent, CountingCredentials } from "./liveness.js";
 import { Deadline, onAbort, sharedController } from "./time.js";
 
 export type Headers = Readonly<Record<string, string>>;
@@ -46,6 +47,7 @@ const CHANNEL_OPTIONS: grpc.ChannelOptions = {
 export class Link {
   readonly openedAt = performance.now();
   readonly #client: grpc.Client;
+  readonly #credentials: CountingCredentials;
   readonly #closed = sharedController();
   #isQuorate = false;
   #openCalls = 0;
@@ -57,7 +59,8 @@ export class Link {
   ) {
     const target = `ipv${isIP(ip)}:${addressOf({ host: ip, port: endpoint.port })}`;
     const name = settings.serverName || endpoint.host;
-    this.#client = new grpc.Client(target, credentialsFor(settings, endpoint, name), {
+    this.#credentials = new CountingCredentials(credentialsFor(settings, endpoint, name));
+    this.#client = new grpc.Client(target, this.#credentials, {
       ...CHANNEL_OPTIONS,
       "grpc.default_authority": addressOf(endpoint),
       // TLS does not allow an IP address as the requested name. The certificate is still checked against `name`.
@@ -153,6 +156,12 @@ export class Link {
     await this.call(Health.method.check, {}, {}, new Deadline(timeoutMs)).catch((caught: unknown) => {
       if (expectQuorateError(caught).reason === "UNAVAILABLE") throw caught;
     });
+  }
+
+  /** Like `ping`, but waits for as long as bytes arrive. After a failure, the caller must close the link. */
+  async pingUntilSilent(): Promise<void> {
+    // The ping has no deadline, because a proxy would answer it at the deadline on behalf of a frozen member.
+    await awaitUnlessSilent(this.ping(Infinity), () => this.#credentials.receivedBytes);
   }
 
   /** Fails unless the member reaches a quorum, which it needs both to answer this call and to deny it. */
