@@ -25,6 +25,8 @@ impl MemberLogs {
         let flags = &args.logging;
         let filter = EnvFilter::try_new(&args.log_level)
             .with_context(|| format!("--log-level {:?}: give trace, debug, info, warn or error", args.log_level))?;
+        // The HTTP library would warn of the answer to each ping that the member sends during a slow upload.
+        let filter = filter.add_directive("h2::proto::ping_pong=error".parse()?);
         // Logs that name the same output share its writer, so that their lines do not interleave and a file is rotated
         // once.
         let mut opened: Vec<(LogOutput, Log)> = Vec::new();

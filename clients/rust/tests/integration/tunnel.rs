@@ -11,7 +11,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-pub const BYTES_PER_SECOND: u32 = 62_500;
+pub const BYTES_PER_SECOND: u32 = 16_000;
 /// More than the pings and other small messages of one connection.
 const TRANSFER_BYTES: usize = 50_000;
 

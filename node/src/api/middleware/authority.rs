@@ -21,6 +21,7 @@ use tonic::transport::server::Connected;
 use crate::api::middleware::budgeted::ClientContext;
 use crate::api::middleware::buffers::MeteredStream;
 use crate::api::middleware::calls::CallCounts;
+use crate::api::middleware::upload_pings::UploadPings;
 use crate::api::middleware::write_coalescing::Gathered;
 use crate::tls::Served;
 
@@ -229,7 +230,7 @@ pub(crate) fn rewrite(bytes: &[u8], part_bytes: usize) -> (Vec<u8>, bool) {
 /// A client connection that rewrites invalid `:authority` headers and counts the bytes transferred.
 #[derive(Debug)]
 pub(crate) struct Tolerant {
-    stream: MeteredStream<Gathered<Served>>,
+    stream: MeteredStream<UploadPings<Gathered<Served>>>,
     inbound: Inbound,
     calls: Arc<CallCounts>,
 }
@@ -237,7 +238,8 @@ pub(crate) struct Tolerant {
 impl Tolerant {
     pub(crate) fn new(stream: Served, calls: Arc<CallCounts>) -> Tolerant {
         let account = stream.account().clone();
-        Tolerant { stream: MeteredStream::new(Gathered::new(stream), &account), inbound: Inbound::default(), calls }
+        let stream = MeteredStream::new(UploadPings::new(Gathered::new(stream)), &account);
+        Tolerant { stream, inbound: Inbound::default(), calls }
     }
 }
 
@@ -290,7 +292,7 @@ impl Connected for Tolerant {
     type ConnectInfo = ClientContext;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        let served = self.stream.stream().stream();
+        let served = self.stream.stream().stream().stream();
         let (rights, origin, account) = (served.connect_info(), served.origin.clone(), served.account().clone());
         ClientContext {
             rights,

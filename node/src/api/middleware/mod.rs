@@ -20,4 +20,5 @@ pub(crate) mod quarantine;
 pub(crate) mod schema;
 pub(crate) mod server;
 pub(crate) mod spreading;
+mod upload_pings;
 pub(crate) mod write_coalescing;

@@ -44,10 +44,8 @@ use crate::tls::{AcceptedConnections, SILENCE_MAX};
 const STREAMS_PER_CONNECTION_MAX: u32 = 100_000;
 /// The maximum size of all metadata of one request. Tokens and proxy headers can exceed the usual 16 KiB.
 const METADATA_BYTES_MAX: u32 = 1 << 20;
-/// The flow control window of a request. The member extends it after each third, and these updates are the only sign
-/// that tells a client behind a buffering tunnel that its upload is arriving. A larger window makes them too rare on a
-/// slow link, and a smaller one slows down large requests on a link with a long round trip.
-const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+/// Flow control windows, large enough that a large value does not stall.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// How long a client may take to answer a ping. On a slow link, the ping waits behind megabytes of responses, so a
 /// connection gets as long as any other silent connection.
