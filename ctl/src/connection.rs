@@ -62,7 +62,7 @@ pub struct ConnectionArgs {
     /// Ping a member that has sent nothing for this long [default: 2s]
     #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_KEEPALIVE_TIME", value_name = "DURATION")]
     pub keepalive_time: Option<String>,
-    /// Fail over to another member if a ping is not answered within this time [default: 5s]
+    /// Fail over to another member if nothing arrives within this time after a ping [default: 5s]
     #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_KEEPALIVE_TIMEOUT", value_name = "DURATION")]
     pub keepalive_timeout: Option<String>,
     /// The CA, certificate and key to use if no flag sets them. The kubectl plugin reads these from a Secret.

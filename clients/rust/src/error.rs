@@ -7,7 +7,7 @@ use quorate_proto::quorate::v1::AbortCause;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-const REASON: &str = "quorate-reason";
+pub(crate) const REASON: &str = "quorate-reason";
 const CLIENT_ID: &str = "quorate-client-id";
 const REVISION: &str = "quorate-revision";
 const OUTCOME: &str = "quorate-outcome";

@@ -232,12 +232,12 @@ impl Client {
             headers.insert(request_ids::HEADER, header);
             match self.call(CallKind::Deduplicated, path, request, &headers, deadline).await {
                 Err(error) if is_expired(&error) && Instant::now() < deadline => self.request_ids.discard(&id),
-                Err(error) if is_full(&error) => break,
+                Err(error) if is_full(&error) || is_unsupported(&error) => break,
                 result => return result.map(Written::from),
             }
         }
-        // The cluster is out of space and cannot store request IDs. Send the write without an ID, so that deletes can
-        // still free space.
+        // The server is etcd, or is out of space and cannot store request IDs. Send the write without an ID, so that
+        // deletes can still free space.
         headers.remove(request_ids::HEADER);
         self.call(CallKind::Unrepeatable, path, request, &headers, deadline).await.map(Written::from)
     }
@@ -245,6 +245,10 @@ impl Client {
 
 fn is_expired(error: &Error) -> bool {
     error.outcome() == Outcome::NotApplied && error.reason() == Reason::SessionExpired
+}
+
+fn is_unsupported(error: &Error) -> bool {
+    error.outcome() == Outcome::NotApplied && error.reason() == Reason::Unsupported
 }
 
 fn is_full(error: &Error) -> bool {

@@ -21,6 +21,7 @@ use tonic::body::Body;
 use super::liveness::{Liveness, MonitoredSocket, OpenCall};
 use super::names;
 use super::probe::QuorumProbe;
+use super::server_kind::ServerKind;
 use crate::config::{LoadedConfig, socket_path, url};
 use crate::{ClientConfig, Error, Outcome, Reason, Result};
 
@@ -71,6 +72,7 @@ pub(super) struct MemberLink {
     /// Set to true when the client abandons this member because the member cannot reach its peers. Each open call
     /// subscribes to this flag.
     pub is_isolated: watch::Sender<bool>,
+    pub server: ServerKind,
 }
 
 impl MemberLink {
@@ -132,7 +134,10 @@ pub(super) async fn any(options: &DialOptions, next: &mut usize, probe: Option<&
             finished = attempts.next() => match finished {
                 Some((turn, endpoint, Ok(sender))) => {
                     *next = turn + 1;
-                    return Ok(MemberLink { sender, is_for_diagnosis: options.is_for_diagnosis, endpoint, config, turn, is_isolated: watch::Sender::new(false) });
+                    let is_for_diagnosis = options.is_for_diagnosis;
+                    let is_isolated = watch::Sender::new(false);
+                    let server = ServerKind::default();
+                    return Ok(MemberLink { sender, is_for_diagnosis, endpoint, config, turn, is_isolated, server });
                 }
                 Some((_, endpoint, Err(error))) => failures.push((url(&endpoint), error)),
                 None => break,

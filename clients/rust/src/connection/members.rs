@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 use super::dial::{self, DialOptions, MemberLink};
 use super::isolation::{self, Isolation, PROBE_INTERVAL};
 use super::probe::QuorumProbe;
+use super::server_kind::require_quorate;
 use super::unary;
 use crate::config::url;
 use crate::{Error, Outcome, Reason, Result, locked};
@@ -211,7 +212,9 @@ impl MemberSelector {
     {
         let (link, response) = self.send(request(), Some(&request)).await?;
         let was_refused = response.headers().contains_key(Status::GRPC_STATUS);
-        unary::read(response).await.map_err(Error::from).inspect_err(|error| {
+        let response =
+            unary::read(response).await.inspect(|response| link.server.note_trailers(response.metadata().as_ref()));
+        response.map_err(Error::from).inspect_err(|error| {
             if !was_refused {
                 self.note_late_failure(&link, error);
             }
@@ -229,6 +232,10 @@ impl MemberSelector {
             let (link, token) = self.prepare().await?;
             if let Some(token) = &token {
                 request.headers_mut().insert("token", token.clone());
+            }
+            if link.server.must_be_checked_for(request.headers()) {
+                let check = require_quorate(&link, token.as_ref()).boxed();
+                check.await.inspect_err(|error| self.note_failure(&link, error))?;
             }
             let response = link.send(request).await.inspect_err(|error| self.note_failure(&link, error))?;
             let Some(error) = Status::from_header_map(response.headers()).map(Error::from) else {
@@ -252,6 +259,9 @@ impl MemberSelector {
 
     fn monitor(self: Arc<Self>, link: Arc<MemberLink>, body: Body) -> Body {
         Body::new(body.map_frame(move |frame| {
+            if let Some(trailers) = frame.trailers_ref() {
+                link.server.note_trailers(trailers);
+            }
             let failed = frame
                 .trailers_ref()
                 .filter(|trailers| trailers.get(Status::GRPC_STATUS).is_some_and(|code| code != "0"));

@@ -6,6 +6,7 @@ mod liveness;
 mod members;
 mod names;
 mod probe;
+mod server_kind;
 mod tls;
 mod unary;
 

@@ -43,3 +43,26 @@ fn the_certificate_for_quorate_must_name_a_root_user_of_etcd() {
     ];
     check(&cluster, &steps);
 }
+
+#[test]
+#[ignore = "needs etcd: `cargo xtask test tools`"]
+fn a_write_is_refused_if_etcd_would_ignore_its_guarantee() {
+    let cluster = Testbed::start(1, &[]);
+    let client = format!("http://127.0.0.1:{}", free_port());
+    let peer = format!("http://127.0.0.1:{}", free_port());
+    let mut etcd = Command::new(tool("etcd"));
+    etcd.args(["--listen-client-urls", &client, "--advertise-client-urls", &client, "--listen-peer-urls", &peer]);
+    let _etcd = OwnedProcess::spawn(etcd.current_dir(cluster.dir()).stderr(Stdio::null())).expect("etcd starts");
+    let old = format!("quoratectl --endpoints {client}");
+    wait_for("etcd", || (shell(&cluster, &format!("{old} put k plain")).0 == 0).then_some(()));
+    let refused = [
+        format!("{old} put k v --fence l/1@1.2"),
+        format!("{old} del k --ack ALL"),
+        format!("{old} txn put k=v --request-id 1f.1"),
+        format!("quoratectl lock l -- {old} put k v"),
+    ];
+    for script in &refused {
+        check(&cluster, &[(script, 1, "is not a Quorate member")]);
+    }
+    check(&cluster, &[(&format!("{old} get k --print-value-only"), 0, "plain\n")]);
+}
