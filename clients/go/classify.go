@@ -51,6 +51,9 @@ func withTrailer(err error, trailer metadata.MD) error {
 			result.Outcome = Unknown
 		}
 	}
+	if hint := result.Details["hint"]; hint != "" {
+		result.Message += ": " + hint
+	}
 	if key, err := url.PathUnescape(result.Details[blockingKeyDetail]); err == nil && key != "" {
 		result.Details[blockingKeyDetail] = key
 	}

@@ -128,7 +128,9 @@ func TestLoginsAndRotation(t *testing.T) {
 
 	must(admin.AuthEnable(ctx))
 	works("authentication enabled")
-	fails(t, errorOf(client.Put(ctx, "other", "")), ErrPermissionDenied, NotApplied)
+	denial := errorOf(client.Put(ctx, "other", ""))
+	fails(t, denial, ErrPermissionDenied, NotApplied)
+	equal(t, strings.Contains(denial.Error(), `write permission on the key "other"`), true)
 	fails(t, errorOf(client.Watch(ctx, "other")), ErrPermissionDenied, NotApplied)
 	fails(t, errorOf(Connect(ctx, Config{SecretDir: ".", Password: "wrong"})), ErrUnauthenticated, NotApplied)
 

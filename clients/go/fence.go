@@ -110,14 +110,11 @@ func (f fences) header() []string {
 	return []string{"quorate-fence", strings.Join(texts, ",")}
 }
 
-// reportLost ends the innermost lock that this process holds, after a member has rejected the fences. The member does
-// not say which fence failed, but that lock can write nothing any more.
+// reportLost ends the lock whose fence a member has rejected. The member does not say which of several fences failed, so
+// their holders find that out by themselves.
 func (f fences) reportLost(cause *Error) {
-	for _, one := range slices.Backward(f) {
-		if one.holder != nil {
-			one.holder.client.lose(one.holder.lease, cause)
-			return
-		}
+	if len(f) == 1 && f[0].holder != nil {
+		f[0].holder.client.lose(f[0].holder.lease, cause)
 	}
 }
 

@@ -181,8 +181,7 @@ func TestLockScopes(t *testing.T) {
 				} {
 					fails(t, err, ErrLockLost, NotApplied)
 				}
-				equal(t, locks[0].lease.ctx.Err(), nil)
-				equal(t, locks[1].lease.ctx.Err(), context.Canceled)
+				equal(t, locks[1-broken].lease.ctx.Err(), nil)
 				return nil
 			}
 			fails(t, locks[0].Run(outside, func(context.Context) error { return locks[1].Run(outside, inner) }), ErrLockLost, Unknown)
@@ -190,17 +189,16 @@ func TestLockScopes(t *testing.T) {
 		})
 	}
 
-	t.Run("a list of fences applies to the innermost lock of this process", func(t *testing.T) {
+	t.Run("a write needs every fence of a list, and its refusal ends no other lock", func(t *testing.T) {
 		first := must(other.Lock(outside, "first", longTTL))
 		second := must(other.Lock(outside, "second", longTTL))
 		worker := client.WithFence(first.Fence() + "," + second.Fence() + "\n")
-		fails(t, client.WithLock(outside, "own", longTTL, func(ctx context.Context, own *Lock) error {
+		check(client.WithLock(outside, "own", longTTL, func(ctx context.Context, own *Lock) error {
 			must(worker.Put(ctx, "k", ""))
 			check(first.Release())
 			fails(t, errorOf(worker.Put(ctx, "k", "stale")), ErrLockLost, NotApplied)
-			equal(t, own.lease.ctx.Err(), context.Canceled)
-			return nil
-		}), ErrLockLost, Unknown)
+			return own.lease.ctx.Err()
+		}))
 	})
 
 	t.Run("a context that outlives its scope cannot write", func(t *testing.T) {
@@ -228,10 +226,10 @@ func TestLockScopes(t *testing.T) {
 	t.Run("a restore ends a scope although it restores the key", func(t *testing.T) {
 		fails(t, client.WithLock(outside, "outer", longTTL, func(context.Context, *Lock) error {
 			m.restore()
-			fails(t, client.WithLock(outside, "inner", longTTL, func(ctx context.Context, _ *Lock) error {
+			check(client.WithLock(outside, "inner", longTTL, func(ctx context.Context, _ *Lock) error {
 				fails(t, errorOf(client.Put(ctx, "k", "stale")), ErrRestored, NotApplied)
 				return nil
-			}), ErrLockLost, Unknown)
+			}))
 			return nil
 		}), ErrLockLost, Unknown)
 	})

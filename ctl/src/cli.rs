@@ -251,6 +251,8 @@ fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
     };
     let member_hint = failed_call.and_then(|error| error.status().metadata().get("quorate-hint")?.to_str().ok());
     let hint = match member_hint {
+        // The error of the client library shows the hint by itself.
+        Some(hint) if format!("{error:#}").contains(hint) => String::new(),
         Some(hint) => format!(": {hint}"),
         None if error.to_string().contains("user name is empty") => "; log in with --user".to_owned(),
         None => String::new(),

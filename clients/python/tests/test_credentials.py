@@ -154,7 +154,7 @@ def test_logins_and_rotation(secure, tmp_path, connect):
     watch, lock = client.watch("app/key"), client.lock("app/lock", ttl=30)
     secure.etcdctl("user add root:secret", "user grant-role root root", "auth enable")
     check(b"authentication enabled")
-    with fails(Reason.PERMISSION_DENIED):
+    with fails(Reason.PERMISSION_DENIED, match='write permission on the key "other"'):
         client.put("other", "")
     with fails(Reason.PERMISSION_DENIED):
         client.watch("other")

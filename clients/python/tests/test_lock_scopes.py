@@ -161,7 +161,7 @@ def test_nested_locks_all_count(cluster: Cluster, connect: Connect, broken: int)
         ):
             with fails(Reason.LOCK_LOST):
                 write()
-        assert [lock.lost.is_set() for lock in locks] == [False, False, True]
+        assert not any(lock.lost.is_set() for lock in locks if lock is not locks[broken])
         with quorate.without_fence(), fails(Reason.LOCK_LOST):
             pool.submit(locks[-1].put, "app/k", "stale").result()
     assert app.get("k").value == b"held"
@@ -171,13 +171,13 @@ def test_a_lock_adds_to_the_fence_of_another_process(quorate_client: Client) -> 
     outer = quorate_client.lock("outer", ttl=TTL)
     middle = quorate_client.lock("middle", ttl=TTL)
     worker = quorate_client.with_fence(f"{outer.fence},{middle.fence}\n")
-    with ends_lost(), worker.lock("inner", ttl=TTL) as inner:
+    with worker.lock("inner", ttl=TTL) as inner:
         inner.put("k", "held")
         outer.release()
         for keys in worker, inner:
             with fails(Reason.LOCK_LOST):
                 keys.put("k", "stale")
-            assert inner.lost.is_set()
+            assert not inner.lost.is_set()
     middle.release()
 
 
@@ -337,7 +337,7 @@ def test_a_restore_ends_a_block_although_it_restores_the_key(cluster: Cluster, c
     client = connect(member)
     with ends_lost(), client.lock("outer", ttl=TTL):
         member.restore()
-        with ends_lost(), client.lock("inner", ttl=TTL), fails(Reason.RESTORED):
+        with client.lock("inner", ttl=TTL), fails(Reason.RESTORED):
             client.put("k", "stale")
 
 

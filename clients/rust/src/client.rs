@@ -137,8 +137,8 @@ impl Client {
     }
 
     /// Makes one put, delete, `txn`, `execute` or update take effect at most once, across processes and restarts. Until
-    /// the [retention](IdempotencyKey::retention) has passed, a repeated call fails with [`Reason::AlreadyApplied`], and
-    /// a call that writes other keys fails with [`Reason::InvalidArgument`].
+    /// the [retention](IdempotencyKey::retention) has passed, a repeated call fails with [`Reason::AlreadyApplied`],
+    /// and a call that writes other keys fails with [`Reason::InvalidArgument`].
     ///
     /// If a call writes nothing, for example because a condition is false, the idempotency key can be used again.
     #[must_use]

@@ -219,6 +219,9 @@ impl fmt::Display for Error {
                 write!(f, "{character}")?;
             }
         }
+        if let Some(hint) = trailer(&self.status, "quorate-hint") {
+            write!(f, ": {hint}")?;
+        }
         f.write_str(match self.outcome {
             Outcome::NotApplied => "",
             Outcome::Applied if self.succeeded() == Some(false) => {

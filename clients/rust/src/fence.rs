@@ -1,7 +1,7 @@
 //! Fences, and the scopes in which the writes of every client carry them.
 //!
 //! A scope is a task-local value, which a spawned task does not inherit. Such a task needs its own [`Client`], however,
-//! so a clone that is made inside a scope keeps the scope's fences.
+//! so a client that is cloned or connected inside a scope keeps the scope's fences.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -75,6 +75,11 @@ impl Fences {
         inner.0.iter().for_each(|fence| self.push(fence));
     }
 
+    fn extend_from_scope(&mut self) {
+        // The task-local value is absent outside of a scope.
+        let _ = SCOPE.try_with(|scope| self.extend(scope));
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -108,10 +113,13 @@ pub(crate) struct Fencing {
 impl Fencing {
     pub const NONE: Fencing = Fencing { enclosing: None, own: Fences(Vec::new()) };
 
-    /// Returns the fencing of a new client. The outermost scope is that of `quoratectl lock`, if there is one.
+    /// Returns the fencing of a new client, which keeps the fences of the current scope. The outermost scope is that of
+    /// `quoratectl lock`, if there is one.
     pub fn from_env() -> Fencing {
         let inherited = crate::config::variable("QUORATE_FENCE").map(|list| Fences::parse(&list));
-        Fencing { enclosing: Some(inherited.unwrap_or_default()), own: Fences::default() }
+        let mut enclosing = inherited.unwrap_or_default();
+        enclosing.extend_from_scope();
+        Fencing { enclosing: Some(enclosing), own: Fences::default() }
     }
 
     /// Returns the fences that a write of the calling task must carry.
@@ -127,17 +135,14 @@ impl Fencing {
 impl Clone for Fencing {
     fn clone(&self) -> Fencing {
         let mut enclosing = self.enclosing.clone();
-        if let Some(enclosing) = &mut enclosing {
-            // The task-local value is absent outside of a scope.
-            let _ = SCOPE.try_with(|scope| enclosing.extend(scope));
-        }
+        enclosing.iter_mut().for_each(Fences::extend_from_scope);
         Fencing { enclosing, own: self.own.clone() }
     }
 }
 
 impl Client {
     /// Returns the error for a write that failed with `error`. If a member rejected the fences, this names the cause
-    /// where the client knows it, and otherwise records that the innermost lock is lost.
+    /// where the client knows it, and records that the lock is lost if there is only one.
     pub(crate) async fn explain_refusal(&self, fences: &Fences, error: Error) -> Error {
         if !is_fence_rejected(&error) {
             return error;
@@ -158,10 +163,10 @@ impl Client {
                 None => return error,
             }
         }
-        // The member does not say which lock it missed. In any case, the innermost lock can no longer write.
-        if let Some(innermost) = fences.0.last().and_then(|fence| fence.holder.as_ref()) {
-            innermost.has_refused_write.store(true, Ordering::Relaxed);
-            innermost.is_lost.send_replace(true);
+        // The member does not say which of several locks it missed. Their holders find that out by themselves.
+        if let [Fence { holder: Some(holder), .. }] = &fences.0[..] {
+            holder.has_refused_write.store(true, Ordering::Relaxed);
+            holder.is_lost.send_replace(true);
         }
         error
     }

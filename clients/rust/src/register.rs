@@ -20,7 +20,8 @@ impl Client {
     }
 
     /// Registers have no request IDs, so an attempt with an unknown outcome is not retried.
-    /// The write is refused if a lock or a replication policy applies to this client, because registers support neither.
+    /// The write is refused if a lock or a replication policy applies to this client, because registers support
+    /// neither.
     pub async fn write_register(
         &self,
         key: impl AsRef<[u8]>,

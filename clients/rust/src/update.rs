@@ -293,8 +293,9 @@ impl Attempt {
         }
     }
 
-    /// Commits the attempt. The commit first assumes that the keys which it puts without having read them have no lease,
-    /// because that is usual and saves a read. If the commit is refused, it reads their leases and tries once more.
+    /// Commits the attempt. The commit first assumes that the keys which it puts without having read them have no
+    /// lease, because that is usual and saves a read. If the commit is refused, it reads their leases and tries once
+    /// more.
     async fn commit(&mut self) -> Result<()> {
         let unread = match self.scope {
             Scope::OneCluster { .. } => self.footprint(LOCAL).unread_puts(),
@@ -314,7 +315,8 @@ impl Attempt {
         self.send(&self.client, Footprint::commit).await
     }
 
-    /// Whether a commit may have failed on the comparison of a lease, and can be sent again without being applied twice.
+    /// Whether a commit may have failed on the comparison of a lease, and can be sent again without being applied
+    /// twice.
     fn may_repeat_after(&self, error: &Error) -> bool {
         let is_repeatable = error.outcome() == Outcome::NotApplied || self.client.idempotency_key.is_some();
         is_repeatable && matches!(error.reason(), Reason::Conflict | Reason::PermissionDenied)

@@ -12,7 +12,9 @@ async function sell(): Promise<number> {
   if (left > 0) {
     console.log(`selling ${left}`);
     await setTimeout(20); // The payment.
-    await client.txn({ operations: [op.put("inventory/stock", `${left - 1}`), op.put(`inventory/sales/${left}`, seller)] });
+    await client.txn({
+      operations: [op.put("inventory/stock", `${left - 1}`), op.put(`inventory/sales/${left}`, seller)],
+    });
   }
   return left;
 }

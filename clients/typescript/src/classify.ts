@@ -25,7 +25,8 @@ export function classify({ code, details: text, metadata }: StatusObject): Quora
   if (sentReason !== undefined) {
     const reason = REASONS.find((known) => known === sentReason) ?? "OTHER";
     const outcome = OUTCOMES.find((known) => known === quorateValue(metadata, "outcome")) ?? "UNKNOWN";
-    return new QuorateError(reason, outcome, text, detailsIn(metadata));
+    const hint = quorateValue(metadata, "hint");
+    return new QuorateError(reason, outcome, hint ? `${text}: ${hint}` : text, detailsIn(metadata));
   }
   const row = [...GRPC_JS_ERRORS, ...ERRORS_BY_TEXT].find(
     ([name, part]) => status[name] === code && text.includes(part),

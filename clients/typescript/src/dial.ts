@@ -35,7 +35,10 @@ export async function dial(
     } catch (error) {
       const hint = endpoint.isSecure ? "check the scheme, the CA and the client certificate" : "use https:// for TLS";
       const cause = error instanceof QuorateError ? error.description : String(error);
-      causes.add(`${addressOf(endpoint)}: ${cause} (if the member is running, ${hint})`);
+      const advice = cause.includes("ECONNREFUSED")
+        ? "check the port, and that the member is running"
+        : `if this is a client port, ${hint}`;
+      causes.add(`${addressOf(endpoint)}: ${cause.replace(/\.? Resolution note: *$/, "")} (${advice})`);
     }
   };
   const tryEndpoint = async (endpoint: Endpoint): Promise<void> => {

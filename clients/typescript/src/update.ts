@@ -58,13 +58,19 @@ interface AccessedKey {
 class Attempt implements UpdateAcross {
   readonly #keys = new Map<string, AccessedKey>();
   #hasEnded = false;
+  #pendingGets = 0;
 
   constructor(private readonly target: UpdateTarget) {}
 
   async get(participant: string, key: Data): Promise<Buffer | undefined> {
     const accessed = this.#access(participant, key);
-    const value = accessed.write ? accessed.write.value : (await this.#read(accessed))?.value;
-    return value && Buffer.from(value);
+    this.#pendingGets++;
+    try {
+      const value = accessed.write ? accessed.write.value : (await this.#read(accessed))?.value;
+      return value && Buffer.from(value);
+    } finally {
+      this.#pendingGets--;
+    }
   }
 
   put(participant: string, key: Data, value: Data): void {
@@ -78,6 +84,10 @@ class Attempt implements UpdateAcross {
   /** Commits the writes. If there are none or the function has failed, checks that the reads existed together. */
   async finish(hasFailed: boolean): Promise<void> {
     this.#hasEnded = true;
+    // The code that waits for such a read may have writes of its own, without which the others must not commit.
+    if (this.#pendingGets > 0 && !hasFailed) {
+      throw invalidArgument("the update's function returned during a get, so nothing was written: await every get");
+    }
     const keys = [...this.#keys.values()];
     const writes = !hasFailed && keys.some(({ write }) => write);
     // A failed read fails the attempt even if the function caught the error, because it then acted without the key.

@@ -82,21 +82,20 @@ export class Writer {
     for (const fence of this.fences) {
       if (fence.holder && !(await fence.holder.sharesClusterWith(this.session, deadline))) {
         const problem = `the lock ${namesOf([fence])} is in another cluster, and cannot fence this client`;
-        throw invalidArgument(`${problem}: call execute on a client of the lock's cluster, or ${OPT_OUT}`);
+        throw invalidArgument(`${problem}: take all locks in one cluster and call execute there, or ${OPT_OUT}`);
       }
     }
     return { "quorate-fence": this.fences.map(({ text }) => text).join(",") };
   }
 
   /**
-   * Passes a member's rejection of the fences to the innermost lock of this process, and returns the error for the
-   * caller. The member does not say which fence failed, but that lock can write nothing any more.
+   * Passes a member's rejection of a fence to its lock, and returns the error for the caller. The member does not say
+   * which of several fences failed, so their holders find that out by themselves.
    */
   #reportIfLost(error: QuorateError): QuorateError {
     const isRejected = error.reason === "LOCK_LOST" || error.details.abortCause?.kind === "LOCK_LOST";
     if (!(isRejected || error.reason === "RESTORED")) return error;
-    const holders = this.fences.flatMap(({ holder }) => holder ?? []);
-    holders.at(-1)?.reportLost(error.description);
+    if (this.fences.length === 1) this.fences[0]?.holder?.reportLost(error.description);
     const foreign = this.fences.filter(({ holder }) => !holder);
     if (foreign.length === 0) return error;
     // The fence of another process does not name its cluster.

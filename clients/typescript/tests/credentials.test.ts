@@ -111,7 +111,11 @@ test("a lock and a watch survive new logins and the rotation of the Secret", asy
   await addUser("root", "root");
   await administer("auth enable");
   await check("authentication enabled");
-  await assert.rejects(client.put("other", ""), { reason: "PERMISSION_DENIED", outcome: "NOT_APPLIED" });
+  await assert.rejects(client.put("other", ""), {
+    reason: "PERMISSION_DENIED",
+    outcome: "NOT_APPLIED",
+    message: /write permission on the key "other"/,
+  });
   await assert.rejects(client.watch("other"), { reason: "PERMISSION_DENIED" });
   await assert.rejects(connect({ secretDir, password: "wrong" }), { reason: "UNAUTHENTICATED" });
 

@@ -9,6 +9,17 @@ import { connectTo, eventually, run, scriptArguments, startParticipants, textOf 
 
 const { a, b, c } = await startParticipants("a", "b", "c");
 
+test("an update that forgets an await commits nothing", async (t) => {
+  const client = await connectTo(t, [a]);
+  const halfAwaited = async (tx: Update) => {
+    const add = async (key: string, amount: number) => tx.put(key, `${Number((await tx.get(key)) ?? 0) + amount}`);
+    await add("forgotten/from", -30);
+    add("forgotten/to", 30).catch(() => undefined);
+  };
+  await assert.rejects(client.update(halfAwaited), { reason: "INVALID_ARGUMENT", outcome: "NOT_APPLIED" });
+  assert.equal(await client.get("forgotten/from"), undefined);
+});
+
 test("prefixes and values may contain any bytes", async (t) => {
   const client = await connectTo(t, [a]);
   const value = Buffer.of(0, 0xff, 0x80);

@@ -113,7 +113,8 @@ for (const broken of ["outer", "inner"] as const) {
           await breakLock(client, { outer, inner }[broken]);
           await assert.rejects(client.put(key, "stale"), LOCK_LOST);
         };
-        await expectScopeLost(client.lock(`nested/${broken}-2`, body, LONG));
+        const innerScope = client.lock(`nested/${broken}-2`, body, LONG);
+        await (broken === "inner" ? expectScopeLost(innerScope) : innerScope);
       },
       LONG,
     );
@@ -122,7 +123,7 @@ for (const broken of ["outer", "inner"] as const) {
   });
 }
 
-test("a failed list of fences ends the innermost lock of this process", async (t) => {
+test("a write needs every fence of a list, and its refusal ends no other lock", async (t) => {
   const client = await connectTo(t, [a]);
   const first = await hold(client, "list/fir,st");
   const second = await hold(client, "list/second");
@@ -133,9 +134,9 @@ test("a failed list of fences ends the innermost lock of this process", async (t
     await assert.rejects(worker.execute([{ participant: "a", operations: [op.put("list/k", "stale")] }]), {
       outcome: "NOT_APPLIED",
     });
-    assert.ok(lock.signal.aborted);
+    assert.ok(!lock.signal.aborted);
   };
-  await expectScopeLost(client.lock("list/own", body, LONG));
+  await client.lock("list/own", body, LONG);
   assert.equal(await textOf(client, "list/k"), "held");
 });
 
@@ -242,7 +243,7 @@ test("a restore ends a scope, although the backup contains the lock's key", asyn
   const body = async () => {
     await member.wipe(await member.backUp());
     const write = () => assert.rejects(client.put("k", "stale"), { reason: "RESTORED" });
-    await expectScopeLost(client.lock("restore/inner", write, LONG));
+    await client.lock("restore/inner", write, LONG);
   };
   await expectScopeLost(client.lock("restore/outer", body, LONG));
   assert.equal(await client.get("k"), undefined);

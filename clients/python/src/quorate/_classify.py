@@ -26,7 +26,8 @@ def classify(failure: RpcFailure | QuorateError) -> QuorateError:
     if "reason" in details:
         outcome = Outcome.__members__.get(details.pop("outcome", ""), Outcome.UNKNOWN)
         reason = Reason.__members__.get(details.pop("reason"), Reason.OTHER)
-        return ERROR_CLASSES[outcome](reason, failure.message, details)
+        message = f"{failure.message}: {details['hint']}" if "hint" in details else failure.message
+        return ERROR_CLASSES[outcome](reason, message, details)
     for code, text, reason, outcome in _GRPCIO_ERRORS + ERRORS_BY_TEXT:
         if failure.code is code and text in failure.message:
             return ERROR_CLASSES[outcome](reason, failure.message, details)

@@ -146,16 +146,16 @@ class Store:
 
     @contextmanager
     def _fence_header(self, fences: Sequence[Fence]) -> Iterator[Headers]:
-        """Yield the header of the fences. If a member rejects it, mark the innermost lock of this process as lost.
+        """Yield the header of the fences. If a member rejects it, mark its lock as lost.
 
-        The member does not say which fence failed, but that lock can write nothing any more.
+        The member does not say which of several fences failed, so their holders find that out by themselves.
         """
         try:
             yield [("quorate-fence", ",".join(fence.text for fence in fences))] if fences else []
         except QuorateError as error:
             is_aborted = error.abort_cause is not None and error.abort_cause.kind is AbortKind.LOCK_LOST
             is_rejected = is_aborted or error.reason in (Reason.LOCK_LOST, Reason.RESTORED)
-            holder = next((fence.holder for fence in reversed(fences) if fence.holder), None)
+            holder = fences[0].holder if len(fences) == 1 else None
             # The event of another client's lock may belong to the event loop of another thread.
             if is_rejected and holder and holder.session() is self.session:
                 holder.lost.set()

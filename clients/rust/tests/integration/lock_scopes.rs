@@ -85,6 +85,7 @@ async fn a_write_under_nested_locks_needs_all_of_them() {
                 take_away(outer).await;
                 assert_writes_are_fenced(&client).await;
                 assert_writes_are_fenced(inner).await;
+                assert!(!inner.is_lost());
                 assert_lock_lost(outer.put("k", "").await);
                 Ok::<_, Error>(())
             })
@@ -111,6 +112,17 @@ async fn a_task_that_outlives_the_scope_cannot_write_until_it_takes_the_lock_aga
     end_scope.send(()).unwrap();
     soon(task).await.unwrap();
     assert_eq!(version(&client, "k").await, 1);
+}
+
+#[tokio::test]
+async fn a_client_that_connects_in_a_scope_is_fenced_in_a_spawned_task() {
+    let (cluster, client) = single().await;
+    let scope = client.locked("l", TTL, async |lock| {
+        let second = connect(cluster.endpoints()).await;
+        take_away(lock).await;
+        tokio::spawn(async move { second.put("k", "").await }).await.unwrap()
+    });
+    assert_lock_lost(scope.await);
 }
 
 #[tokio::test]

@@ -121,7 +121,7 @@ impl Links {
         let setting = format!("{PARTICIPANT}{name}");
         let urls = confirmation::urls(overview.catalog(), name).ok_or_else(|| {
             Status::failed_precondition(format!(
-                "participant {name:?} is not known: set {setting} to the client URLs of that cluster"
+                "participant {name:?} is not known: correct the name, or set {setting} to the client URLs of that cluster"
             ))
         })?;
         let certificates = overview.catalog().setting(&format!("{PARTICIPANT_TLS}{name}")).unwrap_or_default();

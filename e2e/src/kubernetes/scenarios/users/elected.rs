@@ -40,14 +40,14 @@ pub async fn run(cluster: &Cluster) -> Result<String> {
     Ok("one pod was active after a deletion and after a lost leadership".to_owned())
 }
 
-struct Leader {
+struct ActivePod {
     pod: String,
     /// The leader's key in the election's queue.
     key: String,
 }
 
 /// Waits until both pods are candidates, a pod other than `previous` leads, and only that pod runs the program.
-async fn sole_active_pod(cluster: &Cluster, previous: &str) -> Result<Leader> {
+async fn sole_active_pod(cluster: &Cluster, previous: &str) -> Result<ActivePod> {
     let read = async |prefix| cluster.plugin(&["ctl", NAME, "--", "get", "--prefix", prefix, "--sort-by=CREATE"]).await;
     poll::until("one active pod", LIMIT, POLL, async || {
         let queue = read("scheduler/leader/").await?;
@@ -57,7 +57,7 @@ async fn sole_active_pod(cluster: &Cluster, previous: &str) -> Result<Leader> {
         let [running] = running.split_whitespace().collect::<Vec<_>>().try_into().ok().context(running.clone())?;
         let log = cluster.mine(&["logs", pod]).await?;
         ensure!(log.contains(running), "{pod} does not run the program that holds {running}: {log}");
-        Ok(Leader { pod: pod.to_owned(), key: key.to_owned() })
+        Ok(ActivePod { pod: pod.to_owned(), key: key.to_owned() })
     })
     .await
 }

@@ -267,9 +267,10 @@ public final class Quorate implements AutoCloseable {
         try {
             return sendOnce(headers, compares, success, failure);
         } catch (QuorateException error) {
-            // The member does not say which lock it missed. In any case, the innermost lock can no longer write.
-            if (!locks.isEmpty() && (error.reason.equals("LOCK_LOST") || error.reason.equals("RESTORED"))) {
-                locks.get(locks.size() - 1).lease.ended.complete(null);
+            // The member does not say which of several locks it missed. Their holders find that out by themselves.
+            boolean isRejected = error.reason.equals("LOCK_LOST") || error.reason.equals("RESTORED");
+            if (isRejected && fences.size() == 1 && !locks.isEmpty()) {
+                locks.get(0).lease.ended.complete(null);
             }
             throw error;
         }

@@ -30,7 +30,7 @@ pub(super) fn client_id(text: &str, now_ms: u64) -> Result<Option<u128>, Status>
     let id = u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32);
     let id = id.filter(|id| id >> 76 & 0xf == 7).ok_or_else(|| {
         refused(
-            "is not a version 7 UUID: generate the ID with a UUID library, because the coordinator needs the timestamp in the ID",
+            "is not a version 7 UUID: omit it, or ask your UUID library for version 7, whose timestamp the coordinator needs",
         )
     })?;
     if made_ms(id) > now_ms + CLOCKS_DIFFER_MS {
