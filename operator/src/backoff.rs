@@ -17,6 +17,11 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(150);
 /// How many times a successful step may be repeated before the operator assumes that another controller keeps undoing
 /// it. A few repetitions are normal, because users also delete objects.
 const DONE_MAX: u32 = 8;
+/// A step counts as refused once its precondition has failed more often than this in a row, and for `CONFLICTS_FOR`.
+/// A single conflict only means that the observation was outdated. The limit leaves time for the fallback of an
+/// eviction.
+const CONFLICTS_MAX: u32 = 11;
+const CONFLICTS_FOR: Duration = Duration::from_secs(30);
 /// Maximum number of steps tracked per cluster. The newest are kept.
 const STEPS_MAX: usize = 32;
 
@@ -31,6 +36,8 @@ struct StepAttempts {
     /// The number of failed attempts, plus the number of successful repetitions beyond `DONE_MAX`.
     failed_attempts: u32,
     done: u32,
+    /// The number of attempts in a row whose precondition failed, and the time of the first.
+    conflicts: Option<(u32, Instant)>,
     why: String,
     is_not_expandable: bool,
     has_failed: bool,
@@ -52,8 +59,9 @@ impl StepAttempts {
 }
 
 impl StepBackoff {
-    /// Records the outcome of a step. A failed precondition does not count as a failed attempt.
-    pub fn note(&mut self, uid: &str, step: &Step, outcome: &Result<(), ActError>, now: Instant) {
+    /// Records the outcome of a step. A failed precondition counts as a failed attempt only if it keeps failing.
+    /// Returns whether the attempt counts as failed.
+    pub fn note(&mut self, uid: &str, step: &Step, outcome: &Result<(), ActError>, now: Instant) -> bool {
         let (step, attempts) = (step.without_versions(), self.0.entry(uid.to_owned()).or_default());
         attempts.retain(|tried| now.duration_since(tried.at) < FORGOTTEN_AFTER);
         let known = attempts.iter().position(|tried| tried.step == step).map(|at| attempts.remove(at));
@@ -61,14 +69,21 @@ impl StepBackoff {
             step,
             failed_attempts: 0,
             done: 0,
+            conflicts: None,
             why: String::new(),
             is_not_expandable: false,
             has_failed: false,
             failed_part: None,
             at: now,
         });
+        tried.conflicts = matches!(outcome, Err(ActError::Conflict(_)))
+            .then(|| tried.conflicts.map_or((1, now), |(count, since)| (count.saturating_add(1), since)));
+        let is_passing = |(count, since)| count <= CONFLICTS_MAX || now.duration_since(since) < CONFLICTS_FOR;
+        if tried.conflicts.is_some_and(is_passing) {
+            attempts.push(tried);
+            return false;
+        }
         match outcome {
-            Err(ActError::Conflict(_)) => return attempts.push(tried),
             Err(error) => (tried.failed_attempts, tried.why) = (tried.failed_attempts + 1, error.to_string()),
             Ok(()) => {
                 tried.done += 1;
@@ -86,6 +101,7 @@ impl StepBackoff {
         attempts.push(tried);
         let surplus = attempts.len().saturating_sub(STEPS_MAX);
         attempts.drain(..surplus);
+        outcome.is_err()
     }
 
     /// The steps that are currently backing off.
@@ -150,11 +166,23 @@ mod tests {
         assert!((10..=15).contains(&refused), "{refused}");
         let undone = tried_in_ten_minutes(&Ok(()));
         assert!((18..=23).contains(&undone), "{undone}");
-        assert_eq!(
-            tried_in_ten_minutes(&Err(ActError::Conflict("changed".to_owned()))),
-            12_000,
-            "conflicts are retried without backoff"
-        );
+        let in_conflict = tried_in_ten_minutes(&Err(ActError::Conflict("changed".to_owned())));
+        assert!((610..=615).contains(&in_conflict), "conflicts are retried without backoff for 30 s: {in_conflict}");
+    }
+
+    #[test]
+    fn only_an_unbroken_series_of_conflicts_counts_as_a_refusal() {
+        let (mut attempts, start) = (StepBackoff::default(), Instant::now());
+        let conflict = Err(ActError::Conflict("bad leader transferee".to_owned()));
+        let mut is_refused_after = |second: u64, outcome: &Result<(), ActError>| {
+            let now = start + Duration::from_secs(second);
+            attempts.note("c1", &step("a"), outcome, now);
+            attempts.deferred("c1", now).iter().any(|tried| tried.why.contains("bad leader transferee"))
+        };
+        assert!(!(0..11).any(|nth| is_refused_after(nth * 5, &conflict)));
+        assert!(!is_refused_after(55, &Ok(())));
+        assert!(!(12..23).any(|nth| is_refused_after(nth * 5, &conflict)));
+        assert!(is_refused_after(115, &conflict));
     }
 
     #[test]
@@ -164,7 +192,9 @@ mod tests {
         let postponed = attempts.deferred("c1", now);
         assert_eq!((postponed.len(), postponed[0].why.as_str()), (1, "no"));
         assert!(!postponed.iter().any(|tried| tried.step == step("b")));
-        (0..10).for_each(|_| attempts.note("c1", &step("b"), &Ok(()), now));
+        for _ in 0..10 {
+            attempts.note("c1", &step("b"), &Ok(()), now);
+        }
         assert_eq!(attempts.deferred("c1", now).len(), 2);
         let later = now + FORGOTTEN_AFTER;
         attempts.note("c1", &step("b"), &Ok(()), later);

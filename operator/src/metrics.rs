@@ -61,6 +61,8 @@ struct ClusterHealth {
     replica_lag_seconds: Option<f64>,
     /// The lag of each member that responds to the leader.
     lags: Vec<(String, f64)>,
+    /// The voters whose claims were deleted.
+    deleted_claims: Vec<String>,
 }
 
 /// The metrics that are kept for a cluster between passes.
@@ -110,6 +112,7 @@ pub struct Metrics {
     of_cluster: Vec<(GaugeVec, GaugeReading)>,
     age: GaugeVec,
     lag: GaugeVec,
+    claim_deleted: GaugeVec,
     waiting: GaugeVec,
     blocked: GaugeVec,
     errors: IntCounterVec,
@@ -185,6 +188,11 @@ impl Metrics {
                 &CLUSTER,
             ),
             lag: gauge("member_match_lag", "Number of log entries that the member lacks", &of_member),
+            claim_deleted: gauge(
+                "member_claim_deleted",
+                "1 while the voter runs on a deleted volume claim",
+                &of_member,
+            ),
             waiting: gauge("step_waiting", "1 for the reason why the next step has to wait", &with_reason),
             blocked: gauge("blocked", "1 for the reason why the cluster needs manual intervention", &with_reason),
             errors: counter("reconcile_errors_total", "Number of reconciliations that failed, by reason", &["reason"]),
@@ -276,7 +284,9 @@ impl Metrics {
         // Hold the lock until rendering is complete, so that a concurrent scrape sees no partial state.
         let mut clusters = self.clusters.lock().expect("the lock is not poisoned");
         let gauges = self.of_cluster.iter().map(|(gauge, _)| gauge);
-        gauges.chain([&self.age, &self.lag, &self.waiting, &self.blocked]).for_each(GaugeVec::reset);
+        gauges
+            .chain([&self.age, &self.lag, &self.claim_deleted, &self.waiting, &self.blocked])
+            .for_each(GaugeVec::reset);
         for ((namespace, name), known) in &mut *clusters {
             let labels = [namespace.as_str(), name.as_str()];
             if known.last_pass.elapsed() > HEALTH_KEPT {
@@ -292,6 +302,7 @@ impl Metrics {
                 gauge.with_label_values(&[labels[0], labels[1], third]).set(value);
             };
             known.facts.health.lags.iter().for_each(|(member, lag)| more(&self.lag, member, *lag));
+            known.facts.health.deleted_claims.iter().for_each(|member| more(&self.claim_deleted, member, 1.0));
             known.facts.waiting.into_iter().for_each(|reason| more(&self.waiting, reason, 1.0));
             known.facts.blocked.into_iter().for_each(|reason| more(&self.blocked, reason, 1.0));
         }
@@ -366,7 +377,10 @@ fn health(pass: &PassResult) -> ClusterHealth {
     let has_reason = |kind: ConditionType, reason: ConditionReason| {
         status.condition(kind.as_str()).map(|found| found.reason == reason)
     };
-    let leader = quorate_plan::view::ClusterView::new(seen).leader;
+    let view = quorate_plan::view::ClusterView::new(seen);
+    let has_deleted_claims = has_reason(ConditionType::StorageHealthy, ConditionReason::ClaimDeleted) == Some(true);
+    let at_risk = view.voters_with_deleted_claims().into_iter().filter(|_| has_deleted_claims);
+    let leader = view.leader;
     let replica =
         leader.and_then(|leader| leader.report.replica.as_ref()).filter(|state| state.role == ObservedRole::Replica);
     // The initial copy of a replica can take a long time, and does not count as an outage.
@@ -379,6 +393,7 @@ fn health(pass: &PassResult) -> ClusterHealth {
             .map(|ms| Duration::from_millis(ms).as_secs_f64()),
         tolerates: status.quorum.as_ref().map(|q| f64::from(q.tolerates)),
         required: status.quorum.as_ref().map(|q| f64::from(q.required)),
+        deleted_claims: at_risk.map(|voter| voter.name.clone()).collect(),
         ready_voters: is_heard.then(|| f64::from(status.ready_replicas)),
         ready_pods: seen.unread.is_empty().then(ready_pods),
         leader_serving: holds("LeaderServing"),

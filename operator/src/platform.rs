@@ -191,6 +191,9 @@ pub trait Executor {
 
     fn urls(&self, intent: &Intent, record: &str) -> Result<MemberUrls, ActError>;
 
-    /// Receives the outcome of each step, so that a platform can report postponed steps in later observations.
-    fn note(&self, _intent: &Intent, _step: &Step, _outcome: &Result<(), ActError>) {}
+    /// Receives the outcome of each step, so that a platform can report postponed steps in later observations. Returns
+    /// whether the step now counts as refused.
+    fn note(&self, _intent: &Intent, _step: &Step, outcome: &Result<(), ActError>) -> bool {
+        !matches!(outcome, Ok(()) | Err(ActError::Conflict(_)))
+    }
 }

@@ -125,7 +125,11 @@ async fn act<W: Observer + Executor + Sync>(
         },
         Step::Object(step) => platform.act(intent, step, seen).await,
     };
-    platform.note(intent, step, &outcome);
+    let is_refused = platform.note(intent, step, &outcome);
+    let outcome = match outcome {
+        Err(conflict @ ActError::Conflict(_)) if is_refused => Err(ActError::Failed(conflict.to_string())),
+        other => other,
+    };
     let (name, member) = (step.name(), step.member().unwrap_or_default());
     match outcome {
         Ok(()) => {

@@ -51,6 +51,14 @@ groups:
           summary: "No member of {{ $labels.namespace }}/{{ $labels.name }} has a leader, and no operator reports on the cluster"
           description: "Writes fail. Check the pods: `kubectl get pods -n {{ $labels.namespace }} -l quorate.dev/cluster={{ $labels.name }} -o wide`."
           runbook_url: docs/alerts.md#quoratemembersleaderless
+      - alert: QuorateClaimDeleted
+        expr: quorate_operator_member_claim_deleted > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.member }} of {{ $labels.namespace }}/{{ $labels.name }} loses its data when its pod stops"
+          description: "Its volume claim was deleted. Do not delete pods or drain nodes. Take a backup with `kubectl quorate backup {{ $labels.name }} -n {{ $labels.namespace }}`, and set the reclaim policy of its volume to Retain."
+          runbook_url: docs/alerts.md#quorateclaimdeleted
       - alert: QuorateNoMargin
         expr: quorate_operator_quorum_tolerates < 1 and quorate_operator_voters > 2
         for: 10m

@@ -78,6 +78,20 @@ tests:
     alert_rule_test:
       - { alertname: QuorateNotAvailable, eval_time: 10m, exp_alerts: [] }
       - { alertname: QuorateNoLeader, eval_time: 10m, exp_alerts: [] }
+  - name: a deleted claim is reported at once
+    interval: 1m
+    input_series:
+      - series: 'quorate_operator_member_claim_deleted{namespace="shop",name="orders",member="orders-b7xk2"}'
+        values: "1x3"
+    alert_rule_test:
+      - alertname: QuorateClaimDeleted
+        eval_time: 0m
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: shop, name: orders, member: orders-b7xk2 }
+            exp_annotations:
+              summary: "orders-b7xk2 of shop/orders loses its data when its pod stops"
+              description: "Its volume claim was deleted. Do not delete pods or drain nodes. Take a backup with `kubectl quorate backup orders -n shop`, and set the reclaim policy of its volume to Retain."
+              runbook_url: docs/alerts.md#quorateclaimdeleted
   - name: no margin is told of three voters, not of one
     interval: 1m
     input_series:

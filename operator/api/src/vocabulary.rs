@@ -253,6 +253,8 @@ vocabulary! {
         MemoryBelowQuota [StorageHealthy],
         /// No storage fault is known, but the volumes are too small for the storage quota.
         VolumeBelowQuota [StorageHealthy],
+        /// A voter's volume claim was deleted. The member still serves, but loses its data when its pod stops.
+        ClaimDeleted [StorageHealthy, Degraded, DrainBlocked],
         /// A member's disk is nearly full.
         SpaceAlarm [StorageHealthy, Degraded],
         /// A member's disk has completed no write for at least 3 s.

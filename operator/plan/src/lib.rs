@@ -19,7 +19,7 @@
 //! | `model` | plain types: intent, observation, steps and reports |
 //! | [`certificates`] | which certificates to issue or rotate |
 //! | `parse` | parses a resource into an intent, and applies defaults |
-//! | [`view`], [`topology`], [`participants`] | facts that follow from an observation |
+//! | [`view`], `copies`, [`topology`], [`participants`] | facts that follow from an observation |
 //! | `edits` | judges an edit against the running cluster |
 //! | `pass` | the context that concerns share |
 //! | `concerns` | the rules that choose a step |
@@ -56,6 +56,10 @@
 //! step carry their preconditions: UIDs, resource versions or the committed Raft configuration. If a precondition no
 //! longer holds, the step fails without effect.
 //!
+//! Two rules apply to the steps of all concerns. `concerns::stop_guard` judges every step that stops a member or
+//! deletes a pod or a volume. A step that was refused is postponed and reported, and blocks only the steps that depend
+//! on it.
+//!
 //! # Operations
 //!
 //! - **Create.** One seed starts and elects itself. `RecordBootstrap` durably records that the cluster exists, after
@@ -86,6 +90,7 @@
 pub mod backup;
 pub mod certificates;
 mod concerns;
+mod copies;
 mod edits;
 pub mod events;
 mod model;

@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 
-use quorate_api::names;
+use quorate_api::{ConsistentRecoverySpec, names};
 
 use crate::model::intent::ValidatedCluster;
 use crate::model::member::{MemberId, MemberRecord, RetireReason};
+use crate::model::member_report::ConfigMember;
 use crate::model::report::{Decision, Operation, Report, Waiting};
 use crate::model::step::{MemberStep, Step};
 use crate::view::{ClusterView, ConfirmedLeader};
@@ -32,6 +33,8 @@ pub(crate) struct Pass<'a> {
     pub template_hash: String,
     /// The voter that is being replaced and is not yet marked for removal.
     pub replaced: Option<Replaced<'a>>,
+    /// The recovery that is stopping or rebuilding the cluster.
+    pub recovery: Option<ConsistentRecoverySpec>,
     /// Reasons to wait that do not block the planner rules that run later.
     pub aside: Vec<Waiting>,
     pub report: Report,
@@ -65,6 +68,12 @@ impl<'a> Pass<'a> {
         self.view.records.values().find(|r| r.member_id == Some(id)).copied()
     }
 
+    /// Whether the member has a member record (StatefulSet), even one that does not have the member's ID yet.
+    pub fn has_record(&self, member: &ConfigMember) -> bool {
+        let awaits_id = self.view.records.get(member.name.as_str()).is_some_and(|record| record.member_id.is_none());
+        awaits_id || self.record_of(member.id).is_some()
+    }
+
     /// Returns a name that no member has ever had. It is derived from the configuration's log index, which only grows.
     pub fn fresh_name(&self) -> String {
         let index = self.view.leader.map_or(0, |leader| leader.config_at().index);
@@ -89,12 +98,24 @@ impl<'a> Pass<'a> {
         failed.find(|tried| tried.step.without_versions() == step.without_versions()).map(|tried| tried.why.as_str())
     }
 
+    /// Whether a step that satisfies `matches` failed recently.
+    pub fn has_refused(&self, matches: impl Fn(&Step) -> bool) -> bool {
+        self.view.observed.deferred.iter().any(|tried| matches(&tried.step))
+    }
+
+    /// Returns the decision to take the step, unless the step [`is_put_off`](Pass::is_put_off). A rule that has several
+    /// independent steps uses this to continue with its next step.
+    pub fn attempt(&mut self, step: impl Into<Step>) -> Next {
+        let step = step.into();
+        (!self.is_put_off(&step)).then_some(Decision::Act(step))
+    }
+
     /// Whether the step failed recently and is postponed until its retry. If so, this function adds the step's error to
     /// the report, and the caller lets later planner rules proceed.
     pub fn is_put_off(&mut self, step: &Step) -> bool {
-        let Some(why) = self.recent_failure(step).filter(|_| step.may_be_put_off()) else { return false };
+        let Some(why) = self.recent_failure(step) else { return false };
         let waiting = Waiting::StepRefused { step: step.name(), why: why.to_owned() };
-        self.report.refused.get_or_insert(waiting.to_string());
+        self.report.refused.insert(waiting.to_string());
         self.aside.push(waiting);
         self.leave_operation();
         true
@@ -132,8 +153,9 @@ impl Pass<'_> {
     }
 }
 
-/// Chooses the next leader among the caught-up voters that will remain. It prefers a voter that is not slow, then one
-/// that runs the current pod template, then one whose pod did not just start, then the voter with the longest log.
+/// Chooses the next leader among the caught-up voters that will remain. It prefers a voter to which the leader has not
+/// refused a transfer, then one that is not slow, then one that runs the current pod template, then one whose pod did
+/// not just start, then the voter with the longest log.
 pub(crate) fn successor(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<MemberId> {
     let staying = |r: &&MemberRecord| {
         let able = r.member_id.is_some_and(|id| id != leader.id() && leader.is_caught_up(id));
@@ -144,7 +166,11 @@ pub(crate) fn successor(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<
         // A pod that has just started has cold caches and is still opening connections.
         let is_warm = r.pod.as_ref().is_some_and(|p| pass.now_ms.saturating_sub(p.created_ms) >= NEWCOMER_MS);
         let is_fast = pass.view.report(r).is_some_and(|report| report.slow.is_none());
-        (is_fast, newest, is_warm, r.member_id.map_or(0, |id| leader.matched(id)), Reverse(r.name.clone()))
+        let was_refused = pass.has_refused(
+            |step| matches!(step, Step::Member(MemberStep::TransferLeader { to, .. }) if Some(*to) == r.member_id),
+        );
+        let matched = r.member_id.map_or(0, |id| leader.matched(id));
+        (!was_refused, is_fast, newest, is_warm, matched, Reverse(r.name.clone()))
     };
     pass.kept_voters(leader).into_iter().filter(staying).max_by_key(rank)?.member_id
 }

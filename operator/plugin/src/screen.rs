@@ -100,6 +100,7 @@ fn optional_lines(status: &ConsistentClusterStatus, details: &DetailsByMember, c
         line(&mut out, "WAITING", &printable(change));
     }
     let optional = [
+        ("DANGER", deleted_claims(status).map(|condition| colors.tone(Tone::Bad, &condition.message))),
         ("ROLE", role(status)),
         ("SOURCE", failing_condition(status, "Following", colors)),
         ("REPLICAS", failing_condition(status, "ReplicationSatisfied", colors)),
@@ -167,6 +168,11 @@ fn degraded(status: &ConsistentClusterStatus) -> Option<&Condition> {
     status.condition("Degraded").filter(|c| c.status == ConditionStatus::True)
 }
 
+/// Returns the condition that names the members whose volume claims were deleted.
+fn deleted_claims(status: &ConsistentClusterStatus) -> Option<&Condition> {
+    status.condition("StorageHealthy").filter(|c| c.reason == "ClaimDeleted")
+}
+
 /// Returns a reason why the status may no longer be accurate: either the status is old, or the state of the pods
 /// contradicts it.
 fn reason_to_doubt(status: &ConsistentClusterStatus, details: &DetailsByMember, now_ms: i64) -> Option<String> {
@@ -182,11 +188,14 @@ fn reason_to_doubt(status: &ConsistentClusterStatus, details: &DetailsByMember, 
     (age_ms > STALE_MS).then(|| format!("this status is {} old", ago(age_ms)))
 }
 
-/// Returns the alert that follows the cluster's name in the first line of the screen, or `None` if clients are
-/// unaffected.
+/// Returns the alert that follows the cluster's name in the first line of the screen, or `None` if neither clients
+/// nor the data are affected.
 fn alert(status: &ConsistentClusterStatus, is_outdated: bool) -> Option<&str> {
     if is_outdated {
         return Some("the status is out of date");
+    }
+    if deleted_claims(status).is_some() {
+        return Some("members lose their data if they stop");
     }
     // The part of the condition's message before the colon describes the effect on clients. Use that part as the alert.
     if let Some(refusal) = write_refusal(status) {
@@ -213,6 +222,7 @@ fn state(status: &ConsistentClusterStatus, colors: Colors) -> String {
         (ConditionStatus::False, _, _) => labelled(Tone::Bad, "Not serving", message(available)),
         (_, Some(refusal), _) => labelled(Tone::Bad, "Not writable", &refusal.message),
         (ConditionStatus::Unknown, _, _) => labelled(Tone::Bad, "Unknown", message(available)),
+        _ if deleted_claims(status).is_some() => format!("{}, and serving", colors.tone(Tone::Warning, "Degraded")),
         // Skip ReconcileFailed here, because a failed step is already shown on the line that says what blocks the
         // operator.
         (_, _, Some(degraded)) if degraded.reason != "ReconcileFailed" => {

@@ -214,8 +214,8 @@ impl Executor for KubernetesPlatform {
         self.take(&self.client, intent, step, seen, None).await
     }
 
-    fn note(&self, intent: &Intent, step: &Step, outcome: &Result<(), ActError>) {
-        self.backoff().note(&intent.identity().uid, step, outcome, Instant::now());
+    fn note(&self, intent: &Intent, step: &Step, outcome: &Result<(), ActError>) -> bool {
+        self.backoff().note(&intent.identity().uid, step, outcome, Instant::now())
     }
 
     fn urls(&self, intent: &Intent, record: &str) -> Result<MemberUrls, ActError> {

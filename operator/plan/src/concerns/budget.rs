@@ -1,14 +1,14 @@
 //! Sizes the PodDisruptionBudget for the voters that exist, rather than for `spec.replicas`.
 //!
 //! The budget's `minAvailable` is raised just before a learner is promoted and lowered after a voter is removed, so a
-//! scale-out that cannot proceed does not block node drains.
+//! scale-out that cannot proceed does not block node drains. While a voter's claim is deleted, the budget allows no
+//! eviction, because it cannot tell the pods whose eviction destroys data from the others.
 
 use quorate_api::PodDisruptionBudget;
 
 use super::growth::is_about_to_promote;
-use crate::model::report::Decision;
-use crate::model::step::ObjectStep;
-use crate::pass::{Next, Pass};
+use crate::model::step::{ObjectStep, StepName};
+use crate::pass::{Next, Pass, act};
 use crate::view::budget_floor;
 
 pub(crate) fn budget(pass: &mut Pass<'_>) -> Next {
@@ -17,13 +17,18 @@ pub(crate) fn budget(pass: &mut Pass<'_>) -> Next {
         PodDisruptionBudget::Disabled => None,
         PodDisruptionBudget::Enabled => min_available(pass, current),
     };
-    let step = ObjectStep::SetBudget { min_available: wanted }.into();
-    (wanted != current && !pass.is_put_off(&step)).then_some(Decision::Act(step))
+    act(ObjectStep::SetBudget { min_available: wanted }).filter(|_| wanted != current)
 }
 
 fn min_available(pass: &Pass<'_>, current: Option<u32>) -> Option<u32> {
     if let Some(leader) = pass.view.leader {
-        let floor = Some(budget_floor(leader.voters().count() + usize::from(is_about_to_promote(pass, leader))));
+        let voters = leader.voters().count();
+        let gains_voter =
+            is_about_to_promote(pass, leader) && !pass.has_refused(|step| step.name() == StepName::Promote);
+        // A voter that is marked for removal is no longer covered by the budget.
+        let covers_deleted_claim =
+            pass.view.voters_with_deleted_claims().iter().any(|voter| voter.retirement.is_none());
+        let floor = Some(budget_floor(voters + usize::from(gains_voter || covers_deleted_claim)));
         // Do not lower the disruption budget's `minAvailable` during a membership change, because the uncommitted
         // change may be a promotion.
         return if leader.is_changing() { floor.max(current) } else { floor };

@@ -59,7 +59,7 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let about = coming.first().copied().or(replaced.map(|r| r.record));
     pass.operate(operation, about.map(|r| r.name.as_str()));
     pass.replaced = replaced;
-    if let Some(foreign) = leader.learners().find(|m| pass.record_of(m.id).is_none()) {
+    if let Some(foreign) = leader.learners().find(|m| !pass.has_record(m)) {
         return Some(Decision::Blocked(Blocked::ForeignLearner { member: foreign.name_and_id() }));
     }
     if coming.first().is_none_or(|record| record.start.is_none())
@@ -98,6 +98,10 @@ fn join_member(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &Member
         Some(_) => {}
     }
     let Some(id) = record.member_id else {
+        // A cluster can have only one learner. There is one here only if an earlier rule's step was refused.
+        if leader.learners().next().is_some() {
+            return None;
+        }
         return act(MemberStep::AddLearner {
             record: record_ref(record),
             leader: leader.id(),
@@ -113,9 +117,13 @@ fn join_member(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &Member
     match still_behind(pass, leader, record, id) {
         Some(waiting) => await_learner(pass, leader, record, waiting),
         // Do not promote the learner yet. With one more voter, the current disruption budget would allow node drains to
-        // break the quorum. This case occurs only if the `budget` module has failed to raise the budget, and that
-        // module reports the error.
-        None if is_about_to_promote(pass, leader) && has_low_budget(pass, leader) => None,
+        // break the quorum. The budget is too low only if raising it or the promotion was refused.
+        None if is_about_to_promote(pass, leader) && has_low_budget(pass, leader) => {
+            if let Decision::Act(step) = make_voter(pass, leader, record, id) {
+                pass.is_put_off(&step);
+            }
+            None
+        }
         None => Some(match make_voter(pass, leader, record, id) {
             // The learner's failure domain prevents its promotion. A new learner may be scheduled in a more suitable
             // domain.

@@ -4,15 +4,13 @@
 //! leadership before it stops. A request that has to wait does not block repairs.
 
 use super::health::{is_up, runs};
-use super::links::needed_as_link;
-use super::node_fit::closed_node;
-use super::repair::pending_loss;
 use super::rollout::{restart, restart_rank};
-use crate::model::member::{MemberRecord, Running, record_ref};
+use super::stop_guard::{Downtime, stop_objection};
+use crate::model::member::{Deletion, MemberRecord, Running, record_ref};
 use crate::model::report::{Blocked, Decision, Waiting};
 use crate::model::step::{MemberStep, ObjectStep};
 use crate::pass::{Next, Pass, act};
-use crate::view::{ConfirmedLeader, DiskState, quorum};
+use crate::view::{ConfirmedLeader, DiskState};
 
 /// Transfers leadership to the requested member, if the current Raft term is still the term named in the request.
 pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
@@ -31,18 +29,14 @@ pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     act(MemberStep::TransferLeader { leader: leader.id(), to, expect_term: leader.report.term })
 }
 
-/// Stops a voter that the user asked to keep stopped (fenced), provided that a quorum remains without that voter. This
-/// rule is stricter than the rule for restarts, which may briefly break the quorum of a cluster with one or two voters,
-/// because fencing can last indefinitely.
+/// Stops a voter that the user asked to keep stopped (fenced), provided that a quorum remains without that voter.
 pub(crate) fn fence_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.kept_voters(leader) {
-        // Stopping a member whose volume or StatefulSet was deleted would destroy its data, so such a member is
-        // replaced instead.
-        if !pass.is_fenced(record) || record.running == Running::Stopped || pending_loss(pass, leader, record).is_some()
-        {
+        if !pass.is_fenced(record) || record.running == Running::Stopped || record.deletion == Deletion::Requested {
             continue;
         }
-        if let Some(waiting) = fence_must_wait(pass, leader, record).or_else(|| needed_as_link(pass, leader, record)) {
+        let waiting = awaits_other(pass, leader, record).or_else(|| stop_objection(pass, record, Downtime::Indefinite));
+        if let Some(waiting) = waiting {
             pass.aside.push(waiting);
             continue;
         }
@@ -54,27 +48,17 @@ pub(crate) fn fence_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> N
     None
 }
 
-fn fence_must_wait(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<Waiting> {
-    let member = record.name.clone();
-    if let Some(other) = other_down(pass, leader, record) {
-        return Some(Waiting::OneAtATime { member, other: other.name.clone() });
-    }
-    let counted = record.member_id.is_some_and(|id| leader.is_caught_up(id));
-    let (caught_up, needed) = (leader.caught_up_count(), quorum(leader.voters().count()) + usize::from(counted));
-    (caught_up < needed).then_some(Waiting::NoMargin { member, caught_up, needed })
+/// Returns a reason to wait if another voter is down.
+fn awaits_other(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<Waiting> {
+    let other = other_down(pass, leader, record)?;
+    Some(Waiting::OneAtATime { member: record.name.clone(), other: other.name.clone() })
 }
 
 /// Restarts the requested pods, the leader last.
 pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let rank = |r: &&MemberRecord| restart_rank(pass, leader, r);
-    // Do not restart a member whose volume or StatefulSet was deleted. It would lose its data before its replacement
-    // has a copy.
-    let may_restart = |r: &&MemberRecord| restart_is_asked(pass, r) && pending_loss(pass, leader, r).is_none();
-    let record = pass.kept_voters(leader).into_iter().filter(may_restart).min_by_key(rank)?;
-    let decision = match other_down(pass, leader, record) {
-        Some(other) => Decision::Wait(Waiting::OneAtATime { member: record.name.clone(), other: other.name.clone() }),
-        None => closed_node(pass, record).map_or_else(|| restart(pass, leader, record), Decision::Wait),
-    };
+    let record = pass.kept_voters(leader).into_iter().filter(|r| restart_is_asked(pass, r)).min_by_key(rank)?;
+    let decision = awaits_other(pass, leader, record).map_or_else(|| restart(pass, leader, record), Decision::Wait);
     match decision {
         Decision::Wait(waiting) => {
             pass.aside.push(waiting);
@@ -92,8 +76,8 @@ pub(crate) fn restart_is_asked(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     // Count a `kubectl rollout restart` only if the member already has the current pod template. Otherwise, the rolling
     // update restarts the member anyway.
     let is_current = record.template_hash == pass.template_hash && runs(record, &pass.template_hash);
-    // A member whose volume is being deleted does not need a restart, because it is being replaced.
-    let is_sound = pass.view.disk(record) != DiskState::Lost;
+    // A member whose volume or StatefulSet is being deleted does not need a restart, because it is being replaced.
+    let is_sound = pass.view.disk(record) != DiskState::Lost && record.deletion == Deletion::No;
     (is_named || (pod.is_restart_asked && is_current)) && !pass.is_fenced(record) && is_sound
 }
 

@@ -24,6 +24,7 @@ pub(crate) mod rollout;
 pub(crate) mod scale_to_zero;
 pub(crate) mod settings;
 pub(crate) mod shared_objects;
+pub(crate) mod stop_guard;
 mod symptoms;
 pub(crate) mod version_floor;
 pub(crate) mod volumes;

@@ -18,25 +18,25 @@ pub(crate) fn recreate_pod(record: &MemberRecord, pod: &Pod) -> Next {
 /// Starts members that were stopped manually or by scaling to zero, or whose StatefulSet was recreated. Each such
 /// member reads its identity from its own disk.
 pub(crate) fn start_stopped(pass: &mut Pass<'_>) -> Next {
-    for record in pass.view.records.values() {
-        let stays = record.deletion == Deletion::No && (record.retirement.is_none() || is_needed_to_wake(pass, record));
-        if record.start == Some(StartAs::Seed) && record.running == Running::Stopped && stays {
-            // A bootstrap member that still has permission to bootstrap has never served clients or acknowledged a
-            // write, so it may bootstrap again.
-            if pass.view.disk(record) == DiskState::Sound {
-                return act(start_as(record, pass, StartAs::Seed));
-            }
-        }
-        let (Some(StartAs::Member), Running::Stopped, true) = (record.start, record.running, stays) else { continue };
-        let stray = pass.view.observed.volumes.iter().find(|v| v.record == record.name && v.deletion == Deletion::No);
-        if let (None, Some(volume)) = (pass.view.volume(record), stray) {
-            return act(ObjectStep::AdoptVolume { record: record_ref(record), volume: volume_ref(volume) });
-        }
-        if pass.view.disk(record) == DiskState::Sound && !pass.is_fenced(record) {
-            return act(start(record, pass));
-        }
+    let steps: Vec<_> = pass.records().into_iter().filter_map(|record| step_to_start(pass, record)).collect();
+    steps.into_iter().find_map(|step| pass.attempt(step))
+}
+
+fn step_to_start(pass: &Pass<'_>, record: &MemberRecord) -> Option<ObjectStep> {
+    let stays = record.deletion == Deletion::No && (record.retirement.is_none() || is_needed_to_wake(pass, record));
+    if !stays || record.running != Running::Stopped {
+        return None;
     }
-    None
+    let is_sound = pass.view.disk(record) == DiskState::Sound;
+    match record.start? {
+        // A bootstrap member that still has permission to bootstrap has never served clients or acknowledged a write,
+        // so it may bootstrap again.
+        StartAs::Seed => is_sound.then(|| start_as(record, pass, StartAs::Seed)),
+        StartAs::Member => match pass.view.unadopted_volume(record) {
+            Some(volume) => Some(ObjectStep::AdoptVolume { record: record_ref(record), volume: volume_ref(volume) }),
+            None => (is_sound && !pass.is_fenced(record)).then(|| start(record, pass)),
+        },
+    }
 }
 
 /// A member that is marked for removal votes until its removal is committed, so a cluster without a leader may need it
@@ -75,7 +75,11 @@ pub(crate) fn record_ids(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Ne
             (Some(member), None) => {
                 let seed = record.start == Some(StartAs::Seed);
                 pass.operate(if seed { Operation::Bootstrap } else { Operation::ScaleOut }, Some(&record.name));
-                return act(ObjectStep::RecordMemberId { record: record_ref(record), member_id: member.id });
+                let step = ObjectStep::RecordMemberId { record: record_ref(record), member_id: member.id }.into();
+                // The other rules would mistake a voter without a recorded ID for a new member, so they must wait.
+                if !member.is_learner || !pass.is_put_off(&step) {
+                    return act(step);
+                }
             }
             (None, _) => {}
         }
@@ -87,18 +91,22 @@ pub(crate) fn record_ids(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Ne
 /// reported.
 pub(crate) fn restore_records(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for member in leader.report.members.iter().filter(|m| !m.is_outgoing) {
-        if pass.record_of(member.id).is_some() {
+        if pass.has_record(member) {
             continue;
         }
         let ours = names::is_member_of(&pass.cluster.identity.name, &member.name);
         if ours && !pass.view.records.contains_key(member.name.as_str()) {
-            return act(ObjectStep::CreateMember {
+            let decision = pass.attempt(ObjectStep::CreateMember {
                 name: member.name.clone(),
                 template_hash: pass.template_hash.clone(),
                 purpose: RecordFor::Returning(member.id),
             });
+            if decision.is_some() {
+                return decision;
+            }
+        } else {
+            pass.report.foreign.push(member.id);
         }
-        pass.report.foreign.push(member.id);
     }
     None
 }

@@ -15,7 +15,7 @@ use crate::model::member::{
 use crate::model::report::{Decision, Operation, Waiting};
 use crate::model::step::{MemberStep, ObjectStep};
 use crate::pass::{Next, Pass, act};
-use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
+use crate::view::{ClusterView, ConfirmedLeader, quorum};
 
 /// Marks members for removal if they must leave regardless of the spec: members that are lost, whose StatefulSet was
 /// deleted, or that were manually removed from the Raft configuration. A marked voter is no longer covered by the
@@ -30,12 +30,14 @@ pub(crate) fn mark_departing(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
         let reason = match in_configuration {
             Some(false) => RetireReason::RemovedByHand,
             _ if record.deletion == Deletion::Requested => RetireReason::RecordDeleted,
-            Some(true) if pass.view.disk(record) == DiskState::Lost => RetireReason::Lost,
+            Some(true) if pass.view.is_lost(record) => RetireReason::Lost,
             Some(true) | None => continue,
         };
         let replaced = reason != RetireReason::RemovedByHand;
         pass.operate(if replaced { Operation::ReplaceMember } else { Operation::ScaleIn }, Some(&record.name));
-        return act(mark(record, leader, reason));
+        if let Some(decision) = pass.attempt(mark(record, leader, reason)) {
+            return Some(decision);
+        }
     }
     replace_asked(pass, leader)
 }
@@ -56,10 +58,13 @@ fn replace_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
 }
 
 /// Whether a member that is marked for removal is still in the configuration or is terminating. A removed member with a
-/// stuck pod or volume does not count.
+/// stuck pod or volume does not count, nor does one whose cleanup is refused.
 fn is_any_leaving(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     let is_inside = |r: &MemberRecord| r.member_id.is_some_and(|id| leader.report.members.iter().any(|m| m.id == id));
-    let ends = |r: &MemberRecord| r.pod.is_some() && !ClusterView::hangs(r, pass.now_ms);
+    let is_stuck = |r: &MemberRecord| {
+        ClusterView::hangs(r, pass.now_ms) || pass.has_refused(|step| step.member() == Some(&r.name))
+    };
+    let ends = |r: &MemberRecord| r.pod.is_some() && !is_stuck(r);
     pass.view.records.values().any(|r| r.retirement.is_some() && (is_inside(r) || ends(r)))
 }
 
@@ -185,10 +190,14 @@ pub(crate) fn remove_retiring(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
         if member.is_learner {
             pass.operate(Operation::ScaleIn, Some(&record.name));
             // A mark has no member ID if it was decided before the addition of the learner was observed.
-            return match record.retirement.as_ref().filter(|retirement| retirement.member_id.is_none()) {
-                Some(retirement) => act(mark(record, leader, retirement.reason)),
-                None => act(removal(record, member.id, leader)),
+            let decision = match record.retirement.as_ref().filter(|retirement| retirement.member_id.is_none()) {
+                Some(retirement) => pass.attempt(mark(record, leader, retirement.reason)),
+                None => pass.attempt(removal(record, member.id, leader)),
             };
+            if decision.is_some() {
+                return decision;
+            }
+            continue;
         }
         if enough {
             pass.operate(Operation::ScaleIn, Some(&record.name));
@@ -271,5 +280,7 @@ fn victim<'a>(
         (r.member_id != Some(leader.id()), is_down(leader, r), will_be_lost, crowd(r), r.created_ms, r.name.clone())
     };
     let too_many = kept_voters.len() > pass.cluster.replicas;
-    too_many.then(|| kept_voters.iter().copied().filter(|r| may_go(r)).max_by_key(rank))?
+    // A marked voter is outside the disruption budget, so no other voter is marked until it has been removed.
+    let is_one_leaving = kept_voters.len() < pass.voter_records(leader).len();
+    (too_many && !is_one_leaving).then(|| kept_voters.iter().copied().filter(|r| may_go(r)).max_by_key(rank))?
 }

@@ -5,28 +5,22 @@
 //! only one member, which recovers automatically when the spec is reverted. If only CPU or memory changed, members are
 //! resized in place instead. A member is skipped if its next pod is known to be unable to run.
 
-use quorate_findings::FindingReason;
-
 use super::health::{is_bound_to_nodes, is_up, runs};
 use super::links::needed_as_link;
 use super::node_fit::{closed_node, lacks_capacity, unsuitable_node};
 use super::records::{is_needed_to_wake, recreate_pod};
 use super::repair::pending_loss;
+use super::stop_guard::{Downtime, SIZE_WITHOUT_MARGIN, stop_objection};
 use super::symptoms::{first_worse, was_out_of_memory};
 use crate::model::host::KEPT_RESOURCES;
 use crate::model::member::{MemberRecord, Resizable, Running, Termination, record_ref};
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
 use crate::model::step::{Eviction, ObjectStep};
 use crate::pass::{Next, Pass, act};
-use crate::view::{ClusterView, ConfirmedLeader, quorum};
-
-/// With at most this many voters, restarting a member interrupts service. A user who edits the spec is assumed to
-/// accept that interruption.
-const SIZE_WITHOUT_MARGIN: usize = 2;
+use crate::view::{ClusterView, ConfirmedLeader};
 
 pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
-    // Skip members whose volume or StatefulSet was deleted. A restart would destroy their data, so they are replaced
-    // instead.
+    // Members whose volume or StatefulSet was deleted are replaced, so the update does not wait for them.
     let members: Vec<_> =
         pass.kept_voters(leader).into_iter().filter(|r| pending_loss(pass, leader, r).is_none()).collect();
     let works = members.iter().any(|r| runs(r, &pass.template_hash) && is_up(pass, leader, r));
@@ -179,31 +173,12 @@ pub(crate) fn restart(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Mem
 }
 
 /// Returns the step or wait that must precede stopping this member, or `None` if it may be stopped now.
-///
-/// A member that is not caught up may be restarted if the other voters form a caught-up quorum, or if the member's
-/// process is not running.
 fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<Decision> {
-    let voters = leader.voters().count();
-    let caught_up = leader.caught_up_count();
-    let counted = record.member_id.is_some_and(|id| leader.is_caught_up(id));
-    let needed = match counted {
-        false if pass.view.is_idle(record) => 0,
-        false => quorum(voters),
-        true if voters <= SIZE_WITHOUT_MARGIN => voters,
-        true => quorum(voters) + 1,
-    };
-    if caught_up < needed {
-        return Some(Decision::Wait(Waiting::NoMargin { member: record.name.clone(), caught_up, needed }));
-    }
-    if let Some(waiting) = needed_as_link(pass, leader, record) {
+    if let Some(waiting) = stop_objection(pass, record, Downtime::Restart) {
         return Some(Decision::Wait(waiting));
     }
-    let mut findings = pass.view.observed.findings.iter().filter(|found| found.member == record.name);
-    if voters <= SIZE_WITHOUT_MARGIN && findings.any(|found| found.reason == FindingReason::CheckpointDamaged) {
-        return Some(Decision::Wait(Waiting::CheckpointDamaged { member: record.name.clone() }));
-    }
     let leads = record.member_id == Some(leader.id());
-    (leads && voters > 1).then(|| pass.transfer_away(leader))
+    (leads && leader.voters().count() > 1).then(|| pass.transfer_away(leader))
 }
 
 /// Updates a member to the current pod template. This is used for members on which no quorum depends, such as a

@@ -40,8 +40,10 @@ pub(crate) fn scale_to_zero(pass: &mut Pass<'_>) -> Next {
         pass.operate(Operation::ScaleToZero, Some(&record.name));
         return stop(record);
     }
-    let ending = pass.view.records.values().find(|r| r.pod.is_some());
-    Some(ending.map_or(Decision::Steady, |r| Decision::Wait(Waiting::PodStopping { member: r.name.clone() })))
+    if let Some(ending) = pass.view.records.values().find(|r| r.pod.is_some()) {
+        return Some(Decision::Wait(Waiting::PodStopping { member: ending.name.clone() }));
+    }
+    Some(pass.view.estimate_lost_quorum(None).map_or(Decision::Steady, Decision::Blocked))
 }
 
 /// Waits for open transactions, because a stopped cluster can neither send nor receive their outcomes. The wait ends

@@ -38,7 +38,7 @@ pub(crate) fn manage_below_floor(pass: &mut Pass<'_>) -> Next {
     decision.or_else(|| {
         let refused_edit = pass.cluster.held.as_ref().map(|held| match held {
             HeldEdit::Invalid(problems) => problems.join("; "),
-            HeldEdit::Unsafe(why) => why.clone(),
+            HeldEdit::Unsafe(why) | HeldEdit::LosesData(why) => why.clone(),
         });
         Some(Decision::Blocked(Blocked::UnsupportedVersion { cause, refused_edit }))
     })

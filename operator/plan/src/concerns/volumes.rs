@@ -4,9 +4,8 @@
 use quorate_api::{Approval, ChangePolicy};
 
 use super::manual_requests::other_down;
-use super::node_fit::closed_node;
-use super::repair::pending_loss;
 use super::rollout::restart;
+use super::stop_guard::{Downtime, stop_objection};
 use crate::model::intent::Intent;
 use crate::model::member::{MemberRecord, Volume, volume_ref};
 use crate::model::observation::Observation;
@@ -85,9 +84,7 @@ pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
         since_ms.filter(is_older).is_some_and(|ms| pass.now_ms.saturating_sub(ms) > REMOUNT_AFTER_MS)
     };
     let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), r.name.clone());
-    // Do not restart a member whose volume or StatefulSet was deleted, because the restart would destroy its data.
-    let stays = |r: &&MemberRecord| pending_loss(pass, leader, r).is_none();
-    let record = pass.kept_voters(leader).into_iter().filter(waits).filter(stays).min_by_key(rank)?;
+    let record = pass.kept_voters(leader).into_iter().filter(waits).min_by_key(rank)?;
     if pass.cluster.approval != Approval::Automatic {
         let note = format!(
             "the volume of {0} was expanded, but its file system grows only when remounted; run: kubectl quorate restart {0}",
@@ -96,7 +93,7 @@ pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
         pass.report.notes.push(note);
         return None;
     }
-    if other_down(pass, leader, record).is_some() || closed_node(pass, record).is_some() {
+    if other_down(pass, leader, record).is_some() || stop_objection(pass, record, Downtime::Restart).is_some() {
         return None;
     }
     pass.leave_operation();

@@ -29,7 +29,7 @@ pub(super) const GROUPS: &[FieldGroup] = &[
     (&["storage.size", "storage.changePolicy"], |c| c.new.storage.size_bytes >= c.old.storage.size_bytes),
     (&["options.quotaBackendBytes"], |c| c.new.quota_shortfall().is_none() && quota(c.new) >= quota(c.old)),
     (&["replicas"], |c| match c.new.replicas {
-        0 => matches!(c.held, HeldEdit::Unsafe(_)),
+        0 => !matches!(c.held, HeldEdit::Invalid(_)),
         replicas => replicas >= c.old.replicas,
     }),
     (&["replication"], |c| policy::blocks_writes(c.old, c.view)),

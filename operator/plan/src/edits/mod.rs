@@ -1,4 +1,4 @@
-//! Decides which spec the operator follows. An edit that would make writes fail is held.
+//! Decides which spec the operator follows. An edit that would make writes fail or destroy data is held.
 //!
 //! The edit is judged in every pass until it has reached all members, so it does not matter how long it waited or what
 //! the data did meanwhile. It proceeds as soon as it is safe. Only what it makes worse counts, so a cluster that is
@@ -56,7 +56,7 @@ impl<'a> EditJudge<'a> {
 
     /// Returns the spec to follow instead of `edit`, if that is invalid or unsafe.
     fn hold(&self, edit: &ValidatedCluster) -> Option<ValidatedCluster> {
-        let held = edit.held.clone().or_else(|| self.objection(edit).map(HeldEdit::Unsafe))?;
+        let held = edit.held.clone().or_else(|| self.objection(edit))?;
         let mut spec = self.last_safe();
         for (fields, is_exempt) in exempt::GROUPS {
             let Some(next) = self.with_fields(&spec, self.edited, fields) else { continue };
@@ -87,10 +87,28 @@ impl<'a> EditJudge<'a> {
         Some(spec.with_spec(&json)?.with_defaults(self.view.observed))
     }
 
-    /// Explains why following `spec` would make writes fail.
-    fn objection(&self, spec: &ValidatedCluster) -> Option<String> {
+    /// Explains why following `spec` would destroy data or make writes fail.
+    fn objection(&self, spec: &ValidatedCluster) -> Option<HeldEdit> {
+        if let Some(why) = self.stops_deleted_claims(spec) {
+            return Some(HeldEdit::LosesData(why));
+        }
         let earlier = [&self.applied, &self.accepted];
-        capacity::objection(earlier, spec, &self.view).or_else(|| policy::objection(earlier, spec, &self.view))
+        let why = capacity::objection(earlier, spec, &self.view);
+        why.or_else(|| policy::objection(earlier, spec, &self.view)).map(HeldEdit::Unsafe)
+    }
+
+    /// Explains why scaling to zero must wait. The planner would not stop these members in any case, but holding the
+    /// edit also keeps the other members running, so that the replacements can finish.
+    fn stops_deleted_claims(&self, spec: &ValidatedCluster) -> Option<String> {
+        let members = self.view.voters_with_deleted_claims();
+        let names: Vec<_> = members.iter().map(|record| record.name.as_str()).collect();
+        (spec.replicas == 0 && !names.is_empty()).then(|| {
+            format!(
+                "spec.replicas is 0, but a member whose volume claim was deleted loses its data when it stops. The cluster \
+                 stops after the replacement of {}",
+                names.join(", ")
+            )
+        })
     }
 }
 

@@ -116,7 +116,9 @@ fn blocked_note(before: &ConsistentClusterStatus, pass: &EventInput<'_>) -> Opti
     }
     let reason = match blocked {
         Blocked::InvalidSpec { .. } | Blocked::EditHeld(HeldEdit::Invalid(_)) => EventReason::InvalidSpec,
-        Blocked::EditHeld(HeldEdit::Unsafe(_)) | Blocked::MemberOutgrown { .. } => EventReason::UnsafeEdit,
+        Blocked::EditHeld(HeldEdit::Unsafe(_) | HeldEdit::LosesData(_)) | Blocked::MemberOutgrown { .. } => {
+            EventReason::UnsafeEdit
+        }
         Blocked::CanaryFailed { .. } | Blocked::MemberWorse { .. } | Blocked::NodeUnsuitable { .. } => {
             EventReason::UpgradePaused
         }
@@ -141,7 +143,7 @@ fn blocked_note(before: &ConsistentClusterStatus, pass: &EventInput<'_>) -> Opti
 }
 
 fn failure_note(before: &ConsistentClusterStatus, pass: &EventInput<'_>) -> Option<EventDraft> {
-    let failure = pass.failure.as_ref()?;
+    let failure = pass.failure.as_ref().or(pass.plan.report.refused.first())?;
     let known = before.condition("Ready").is_some_and(|c| c.reason == "ReconcileFailed");
     (!known).then(|| EventDraft::new(EventReason::ReconcileFailed, failure))
 }

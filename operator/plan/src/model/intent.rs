@@ -219,6 +219,8 @@ pub enum HeldEdit {
     Invalid(Vec<String>),
     /// The edit would make writes fail.
     Unsafe(String),
+    /// The edit would stop members that lose their data when they stop.
+    LosesData(String),
 }
 
 /// Facts from the previous status. They stand in while no member can report them.

@@ -1,6 +1,6 @@
 //! The planner's output: at most one step, the steps expected after it, or the reason for taking none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use quorate_api::units::{counted, counted_as};
@@ -103,8 +103,8 @@ pub struct Report {
     /// receives its source's demotion. Neither cluster accepts writes between the demotion and the promotion, so the
     /// controller should poll this member between reconcile passes.
     pub awaits_handover_at: Option<MemberId>,
-    /// Describes the first step that was skipped because it failed recently, and includes that step's error.
-    pub refused: Option<String>,
+    /// Describes each step that was skipped because it failed recently, and includes that step's error.
+    pub refused: BTreeSet<String>,
     /// Whether the cluster needs a new voter. None without a confirmed leader.
     pub needs_voter: Option<bool>,
     /// If the step removes a learner because of a fault, the reason for the removal.
@@ -145,6 +145,8 @@ pub enum Waiting {
     LearnerBehind { member: String, entries_behind: u64, entries_max: u64 },
     /// Too few voters are caught up for the operator to stop a voter.
     NoMargin { member: String, caught_up: usize, needed: usize },
+    /// Stopping the member would destroy a copy of the data that the cluster may need.
+    DataAtRisk { member: String },
     /// The other voters might not form a quorum, because some cannot reach each other.
     LinkDown { member: String, why: String },
     /// The member could not restart, and the other voters could not replace it.
@@ -199,6 +201,7 @@ impl Waiting {
             Waiting::MemberSilent { .. } => "MemberSilent",
             Waiting::LearnerBehind { .. } => "LearnerBehind",
             Waiting::NoMargin { .. } => "NoMargin",
+            Waiting::DataAtRisk { .. } => "DataAtRisk",
             Waiting::LinkDown { .. } => "LinkDown",
             Waiting::CheckpointDamaged { .. } => "CheckpointDamaged",
             Waiting::QuorumAtRisk { .. } => "QuorumAtRisk",
@@ -241,6 +244,7 @@ impl Waiting {
             | Waiting::PlacementUnknown { .. }
             | Waiting::VoterUnscheduled { .. }
             | Waiting::OneAtATime { .. }
+            | Waiting::DataAtRisk { .. }
             | Waiting::LinkDown { .. }
             | Waiting::CheckpointDamaged { .. }
             | Waiting::NoSuccessor { .. }
@@ -307,6 +311,9 @@ impl fmt::Display for Waiting {
             Waiting::OneAtATime { member, other } => {
                 write!(f, "{member} is not taken down while {other} is down; only one voter may be down at a time")
             }
+            Waiting::DataAtRisk { member } => {
+                write!(f, "{member} is not taken down until it has been replaced, because that would destroy its data")
+            }
             Waiting::LinkDown { member, why } => write!(f, "{member} is not taken down: {why}"),
             Waiting::CheckpointDamaged { member } => write!(f, "{member} is not restarted: its checkpoint is damaged"),
             Waiting::NoSuccessor { leader } => write!(f, "no caught-up follower can take over from leader {leader}"),
@@ -357,8 +364,9 @@ pub enum Blocked {
     Paused { step: StepName },
     /// Volumes of this incarnation exist, so bootstrapping a new cluster would hide their data.
     BootstrapRefused { volumes: usize },
-    /// Too few voters still have a disk, so no leader can ever be elected.
-    QuorumLost { with_disk: usize, quorum: usize },
+    /// Too few voters still have a disk, so no leader can ever be elected. The members in `on_deleted_claims` keep
+    /// their data only until they stop.
+    QuorumLost { with_disk: usize, quorum: usize, on_deleted_claims: Vec<String> },
     /// Two members of the Raft configuration have the same name, so both match one member record (StatefulSet).
     AmbiguousMember { name: String },
     /// The cluster has a learner that the operator did not add. The operator cannot add another learner, because a
@@ -443,7 +451,9 @@ impl Blocked {
     pub(crate) fn condition_reason(&self) -> ConditionReason {
         match self {
             Blocked::InvalidSpec { .. } | Blocked::EditHeld(HeldEdit::Invalid(_)) => ConditionReason::InvalidSpec,
-            Blocked::EditHeld(HeldEdit::Unsafe(_)) | Blocked::MemberOutgrown { .. } => ConditionReason::UnsafeEdit,
+            Blocked::EditHeld(HeldEdit::Unsafe(_) | HeldEdit::LosesData(_)) | Blocked::MemberOutgrown { .. } => {
+                ConditionReason::UnsafeEdit
+            }
             Blocked::Paused { .. } => ConditionReason::Paused,
             Blocked::BootstrapRefused { .. } => ConditionReason::BootstrapRefused,
             Blocked::QuorumLost { .. } => ConditionReason::QuorumLost,
@@ -480,6 +490,10 @@ impl fmt::Display for HeldEdit {
                 f,
                 "the edit would make writes fail: {why}. Until then, the previous spec stays in effect and repairs continue"
             ),
+            HeldEdit::LosesData(why) => write!(
+                f,
+                "the edit would destroy data: {why}. Until then, the previous spec stays in effect and repairs continue"
+            ),
         }
     }
 }
@@ -509,7 +523,13 @@ impl fmt::Display for Blocked {
                 counted_as(volumes, "volume of this cluster exists", "volumes of this cluster exist"),
                 names::ANNOTATION_BOOTSTRAPPED
             ),
-            Blocked::QuorumLost { with_disk, quorum } => write!(
+            Blocked::QuorumLost { on_deleted_claims, .. } if !on_deleted_claims.is_empty() => write!(
+                f,
+                "too few voters have a lasting volume for a quorum, but the deleted claims of these members still hold data: {}. \
+                 Save it as the condition StorageHealthy describes, and then run `kubectl quorate recover`",
+                on_deleted_claims.join(", ")
+            ),
+            Blocked::QuorumLost { with_disk, quorum, .. } => write!(
                 f,
                 "the quorum is permanently lost: {} volume, and {} needed. Bring a lost volume \
                  back, or run `kubectl quorate recover` to rebuild the cluster from a surviving volume or a backup",

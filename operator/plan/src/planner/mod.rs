@@ -4,6 +4,9 @@
 //! Each rule set returns nothing, a step, or a reason to wait. Some waits do not have to block the other rule sets, for
 //! example a wait for a pod that terminates slowly. Such a wait is set aside, and becomes the decision only if no rule
 //! set returns a decision.
+//!
+//! A step is set aside in the same way if it was refused recently, or if `stop_guard` objects to it. The exception is a
+//! step on which all later rule sets depend, such as a step that creates or recovers the cluster.
 
 mod approval;
 mod holds;
@@ -34,6 +37,7 @@ use crate::concerns::rollout::{heal_without_leader, report_skipped, roll};
 use crate::concerns::scale_to_zero::scale_to_zero;
 use crate::concerns::settings::configure;
 use crate::concerns::shared_objects::shared_objects;
+use crate::concerns::stop_guard::objection;
 use crate::concerns::version_floor::manage_below_floor;
 use crate::concerns::volumes::{await_growth, finish_volumes, grow_volumes};
 use crate::edits::judged;
@@ -41,9 +45,11 @@ use crate::model::intent::{Intent, ValidatedCluster};
 use crate::model::member::{MemberRecord, Running};
 use crate::model::observation::Observation;
 use crate::model::report::{Blocked, Decision, Operation, Plan, Report, Waiting};
+use crate::model::step::Step;
 use crate::parse::isolation::isolation_warnings;
 use crate::pass::{Next, Pass};
-use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
+use crate::view::{ClusterView, ConfirmedLeader, quorum};
+use StepKind::{Independent, Prerequisite};
 use approval::hold_for_approval;
 use preview::{preview, restart_warning};
 
@@ -74,6 +80,7 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
         seed,
         template_hash: cluster.template_hash(),
         replaced: None,
+        recovery: None,
         aside: Vec::new(),
         report: Report {
             held: cluster.held.clone().map(Blocked::EditHeld),
@@ -120,87 +127,119 @@ fn hold_if_paused(cluster: &ValidatedCluster, decided: Decision) -> Decision {
     }
 }
 
+/// Whether the later rule sets depend on the steps of a rule set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum StepKind {
+    /// No later rule set may run until the step has succeeded.
+    Prerequisite,
+    /// Later rule sets run while the step cannot be taken. A rule that needs its effect checks for that effect.
+    Independent,
+}
+
+type Rule = fn(&mut Pass<'_>) -> Next;
+type RuleWithLeader = fn(&mut Pass<'_>, ConfirmedLeader<'_>) -> Next;
+
+/// The rule sets that run with or without a leader.
+const FIRST: [(Rule, StepKind); 13] = [
+    (adopt, Prerequisite),
+    (manage_below_floor, Prerequisite),
+    (shared_objects, Prerequisite),
+    (restore_drift, Independent),
+    (delete_superseded, Prerequisite),
+    (rebuild, Prerequisite),
+    (finish_restore, Prerequisite),
+    (budget, Independent),
+    (stop_follower, Independent),
+    (scale_to_zero, Prerequisite),
+    (bootstrap, Prerequisite),
+    (start_stopped, Independent),
+    (grow_volumes, Independent),
+];
+
+const WITH_LEADER: [(RuleWithLeader, StepKind); 26] = [
+    (record_ids, Prerequisite),
+    (seal_and_activate, Prerequisite),
+    (restore_records, Independent),
+    (mark_departing, Independent),
+    (clean_up_removed, Independent),
+    (change_role, Independent),
+    (configure, Independent),
+    (keep_follower, Independent),
+    (assign_endpoints, Independent),
+    (change_in_flight, Independent),
+    (transfer_asked, Independent),
+    (fence_asked, Independent),
+    (restart_asked, Independent),
+    (remove_retiring, Independent),
+    (resume_outgoing, Independent),
+    (grow, Independent),
+    (shrink_down, Independent),
+    (roll, Independent),
+    (shrink, Independent),
+    (move_volumes, Independent),
+    (finish_volumes, Independent),
+    (await_members, Independent),
+    (await_growth, Independent),
+    (await_role, Independent),
+    (report_skipped, Independent),
+    (report_fenced, Independent),
+];
+
+const WITHOUT_LEADER: [(Rule, StepKind); 2] = [(heal_without_leader, Independent), (remember, Independent)];
+
 fn decide(pass: &mut Pass<'_>) -> Decision {
     if let Some(what) = pass.view.observed.unread.first() {
         return Decision::Wait(Waiting::ObservationIncomplete { what: what.clone() });
     }
-    let first: [fn(&mut Pass<'_>) -> Next; 13] = [
-        adopt,
-        manage_below_floor,
-        shared_objects,
-        restore_drift,
-        delete_superseded,
-        rebuild,
-        finish_restore,
-        budget,
-        stop_follower,
-        scale_to_zero,
-        bootstrap,
-        start_stopped,
-        grow_volumes,
-    ];
-    if let Some(decision) = first.iter().find_map(|concern| concern(pass)) {
+    if let Some(decision) = first_decision(pass, &FIRST, |rule, pass| rule(pass)) {
         return decision;
     }
     let Some(leader) = pass.view.leader else { return without_leader(pass) };
-    let then: [fn(&mut Pass<'_>, ConfirmedLeader<'_>) -> Next; 26] = [
-        record_ids,
-        seal_and_activate,
-        restore_records,
-        mark_departing,
-        clean_up_removed,
-        change_role,
-        configure,
-        keep_follower,
-        assign_endpoints,
-        change_in_flight,
-        transfer_asked,
-        fence_asked,
-        restart_asked,
-        remove_retiring,
-        resume_outgoing,
-        grow,
-        shrink_down,
-        roll,
-        shrink,
-        move_volumes,
-        finish_volumes,
-        await_members,
-        await_growth,
-        await_role,
-        report_skipped,
-        report_fenced,
-    ];
-    let decided = then.iter().find_map(|concern| {
-        let decision = concern(pass, leader)?;
-        let is_put_off = matches!(&decision, Decision::Act(step) if pass.is_put_off(step));
-        (!is_put_off).then_some(decision)
-    });
+    let decided = first_decision(pass, &WITH_LEADER, |rule, pass| rule(pass, leader));
     decided.unwrap_or_else(|| pass.aside.first().cloned().map_or(Decision::Steady, Decision::Wait))
+}
+
+/// Runs the rule sets in order, and returns the first decision that is not set aside.
+fn first_decision<R: Copy>(
+    pass: &mut Pass<'_>,
+    rules: &[(R, StepKind)],
+    run: impl Fn(R, &mut Pass<'_>) -> Next,
+) -> Next {
+    rules.iter().find_map(|(rule, kind)| match run(*rule, pass)? {
+        Decision::Act(step) => admit(pass, step, *kind),
+        decision => Some(decision),
+    })
+}
+
+/// Applies the two rules that hold for every step: it must be safe, and it waits for its retry after a refusal.
+fn admit(pass: &mut Pass<'_>, step: Step, kind: StepKind) -> Next {
+    match (objection(pass, &step), kind) {
+        (None, Prerequisite) => Some(Decision::Act(step)),
+        (None, Independent) => pass.attempt(step),
+        (Some(waiting), Prerequisite) => Some(Decision::Wait(waiting)),
+        (Some(waiting), Independent) => {
+            pass.aside.push(waiting);
+            pass.leave_operation();
+            None
+        }
+    }
 }
 
 /// Plans a pass while there is no leader. The membership is then uncertain, so the planner takes only steps that are
 /// safe for any membership.
 fn without_leader(pass: &mut Pass<'_>) -> Decision {
-    if let Some(decision) = heal_without_leader(pass).or_else(|| remember(pass)) {
+    if let Some(decision) = first_decision(pass, &WITHOUT_LEADER, |rule, pass| rule(pass)) {
         return decision;
     }
-    let lost = |r: &&MemberRecord| pass.view.disk(r) == DiskState::Lost;
+    let lost = |r: &&MemberRecord| pass.view.is_lost(r);
     let records = pass.records();
     let answering = records.iter().filter(|r| pass.view.report(r).is_some()).count();
     let Some(report) = pass.view.configuration() else {
-        // Estimate the number of voters from the member records (StatefulSets), because there is no leader to report
-        // it. One of these members may be a learner, and that learner may be one of the lost members, so the number of
-        // voters may be one less than the number of records.
-        let may_vote = |r: &&MemberRecord| r.start.is_some() && !(r.retirement.is_some() && lost(r));
-        let started: Vec<_> = records.iter().copied().filter(may_vote).collect();
-        let with_disk = started.iter().filter(|r| !lost(r)).count();
-        let fewest_voters = started.len().saturating_sub(usize::from(started.len() != pass.cluster.replicas));
-        if with_disk < quorum(fewest_voters) {
-            let voters = if started.is_empty() { pass.cluster.replicas } else { started.len() };
-            return Decision::Blocked(Blocked::QuorumLost { with_disk, quorum: quorum(voters) });
-        }
-        return Decision::Wait(Waiting::NoLeader { answering, voters: started.len() });
+        let waiting = Waiting::NoLeader { answering, voters: pass.view.likely_voters().len() };
+        return pass
+            .view
+            .estimate_lost_quorum(Some(pass.cluster.replicas))
+            .map_or(Decision::Wait(waiting), Decision::Blocked);
     };
     let voters: Vec<_> = report.members.iter().filter(|m| !m.is_learner && !m.is_outgoing).collect();
 
@@ -213,7 +252,7 @@ fn without_leader(pass: &mut Pass<'_>) -> Decision {
         voters.iter().filter(|m| pass.record_of(m.id).map_or_else(|| has_vanished(&m.name), |r| lost(&r))).count();
     let (with_disk, quorum) = (voters.len() - gone, quorum(voters.len()));
     if with_disk < quorum {
-        return Decision::Blocked(Blocked::QuorumLost { with_disk, quorum });
+        return Decision::Blocked(pass.view.report_lost_quorum(with_disk, quorum));
     }
     Decision::Wait(Waiting::NoLeader { answering, voters: voters.len() })
 }

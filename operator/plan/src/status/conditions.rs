@@ -5,6 +5,7 @@ use quorate_api::{Condition, ConditionReason as Reason, ConditionStatus, Conditi
 use quorate_member::health::IN_DOUBT_MS_MAX;
 
 use super::availability::{available, not_led};
+use super::deleted_claims::deleted_claims;
 use super::progress::{progressing, stalled};
 use super::storage::storage_healthy;
 use super::writable::writable;
@@ -23,9 +24,14 @@ use crate::view::{ClusterView, quorum};
 const AUDIT_AGE_MS_MAX: u64 = 300_000;
 
 /// The conditions of a cluster that is scaled to zero.
-fn asleep(has_authentication: bool) -> [(ConditionType, ConditionText); 14] {
+fn asleep(view: &ClusterView<'_>, has_authentication: bool) -> [(ConditionType, ConditionText); 14] {
     const WHY: Reason = Reason::ScaledToZero;
-    let none = "all members are stopped because spec.replicas is 0; their volumes are kept";
+    let lost = view.records.values().filter(|record| view.is_lost(record));
+    let volumes = match Vec::from_iter(lost.map(|record| record.name.as_str())).join(", ") {
+        names if names.is_empty() => "their volumes are kept".to_owned(),
+        names => format!("these members have lost their volumes: {names}"),
+    };
+    let none = &format!("all members are stopped because spec.replicas is 0; {volumes}");
     let pending =
         if has_authentication { "; removed users are revoked only after the members have started" } else { "" };
     [
@@ -53,7 +59,7 @@ pub(super) fn conditions(facts: &StatusFacts<'_>) -> Vec<Condition> {
     let optional = optional.chain(objects::drifted(facts).map(|said| (ConditionType::Drifted, said)));
     if facts.is_scaled_to_zero() && facts.failure().is_none() {
         let has_authentication = facts.input.previous.is_some_and(|previous| previous.authentication_enabled);
-        return asleep(has_authentication)
+        return asleep(&facts.view, has_authentication)
             .into_iter()
             .chain(optional)
             .map(|(kind, said)| dated(facts, kind, said))
@@ -414,6 +420,9 @@ fn is_audited(facts: &StatusFacts<'_>, leader: &MemberReport) -> bool {
 }
 
 fn degraded(facts: &StatusFacts<'_>, available: &ConditionText, writable: &ConditionText) -> ConditionText {
+    if let Some(message) = deleted_claims(facts) {
+        return yes(Reason::ClaimDeleted, message);
+    }
     if refuses_only_writes(available, writable) {
         return yes(writable.1, writable.2.clone());
     }

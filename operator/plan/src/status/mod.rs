@@ -7,6 +7,7 @@
 mod availability;
 mod conditions;
 mod defaults;
+mod deleted_claims;
 mod findings;
 mod objects;
 mod progress;
@@ -14,6 +15,8 @@ mod replica;
 mod restore;
 mod storage;
 mod writable;
+
+use std::collections::BTreeSet;
 
 use quorate_api::status::MEMBERS_MAX;
 use quorate_api::{
@@ -126,9 +129,12 @@ struct StatusFacts<'a> {
 }
 
 impl<'a> StatusFacts<'a> {
-    /// The error of a step that failed in this pass or recently.
+    /// The errors of the steps that failed in this pass or recently. They are sorted, so that the text does not depend
+    /// on which step this pass has retried.
     fn failure(&self) -> Option<String> {
-        self.input.failure.map(str::to_owned).or_else(|| self.input.plan.report.refused.clone())
+        let postponed = self.input.plan.report.refused.iter().map(String::as_str);
+        let all: BTreeSet<&str> = postponed.chain(self.input.failure).collect();
+        (!all.is_empty()).then(|| Vec::from_iter(all).join("; "))
     }
 
     fn fresh_reports(&self) -> impl Iterator<Item = &'a MemberReport> {
@@ -157,7 +163,7 @@ impl<'a> StatusFacts<'a> {
     fn names_of(&self, ids: impl IntoIterator<Item = MemberId>) -> String {
         let member = |id: MemberId| self.config_report?.members.iter().find(|member| member.id == id);
         let name = |id: MemberId| member(id).map_or_else(|| format!("member {id}"), |member| member.name.clone());
-        Vec::from_iter(ids.into_iter().map(name).collect::<std::collections::BTreeSet<_>>()).join(", ")
+        Vec::from_iter(ids.into_iter().map(name).collect::<BTreeSet<_>>()).join(", ")
     }
 
     /// Replaces the member IDs in a member's message with names. A short ID is kept, because it could be any number.
@@ -183,6 +189,13 @@ impl<'a> StatusFacts<'a> {
     /// Whether the client Service has an endpoint.
     fn has_ready_pod(&self) -> bool {
         self.view.records.values().any(|r| r.pod.as_ref().is_some_and(Pod::is_behind_service))
+    }
+
+    /// Whether the voter is caught up and would survive a stop of its pod.
+    fn is_dependable(&self, voter: &ConfigMember) -> bool {
+        let record = self.view.records.values().find(|record| record.member_id == Some(voter.id));
+        self.leader.is_some_and(|leader| leader.is_caught_up(voter.id))
+            && record.is_none_or(|record| !self.view.has_deleted_claim(record))
     }
 
     fn ready_voters(&self) -> usize {
@@ -242,11 +255,12 @@ fn quorum_status(facts: &StatusFacts<'_>, report: &MemberReport) -> QuorumStatus
     let required = quorum(voters(report).count());
     let heard = |id| facts.leader.is_some_and(|l| l.is_reachable(id));
     let caught_up = facts.leader.map_or(0, |l| l.caught_up_count());
+    let dependable = voters(report).filter(|voter| facts.is_dependable(voter)).count();
     QuorumStatus {
         required: count(required),
         reachable: count(voters(report).filter(|m| heard(m.id)).count()),
         caught_up: count(caught_up),
-        tolerates: count(caught_up.saturating_sub(required)),
+        tolerates: count(dependable.saturating_sub(required)),
         survives: facts.leader.and_then(|leader| survival(facts, leader)),
     }
 }
@@ -263,8 +277,7 @@ fn places<'a>(
     of: impl Fn(&'a Pod) -> Option<&'a str>,
 ) -> Vec<VoterPlace<'a>> {
     let pod = |id| facts.view.records.values().find(|r| r.member_id == Some(id)).and_then(|r| r.pod.as_ref());
-    let place =
-        |v: &ConfigMember| VoterPlace { domain: pod(v.id).and_then(&of), is_caught_up: leader.is_caught_up(v.id) };
+    let place = |v: &ConfigMember| VoterPlace { domain: pod(v.id).and_then(&of), is_caught_up: facts.is_dependable(v) };
     leader.voters().map(place).collect()
 }
 

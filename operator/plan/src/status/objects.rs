@@ -56,6 +56,10 @@ pub(super) fn drain_blocked(facts: &StatusFacts<'_>) -> Option<ConditionText> {
         return None;
     }
     let (reason, cause) = match unready.first() {
+        _ if let Some(voter) = facts.view.voters_with_deleted_claims().first() => (
+            Reason::ClaimDeleted,
+            format!("evicting {} would destroy its data, because its claim was deleted", voter.name),
+        ),
         Some(record) => (Reason::PodNotReady, format!("{}: {}", record.name, why_unready(facts, record))),
         None if ready.len() < facts.view.records.len() => (Reason::NoSparePod, "a member is being removed".to_owned()),
         None if ready.len() >= 3 => (Reason::NoSparePod, "the budget is sized for another voter".to_owned()),

@@ -1,7 +1,8 @@
-//! The condition `StorageHealthy`: free space, responsive disks and intact logs.
+//! The condition `StorageHealthy`: existing claims, free space, responsive disks and intact logs.
 
 use quorate_api::ConditionReason as Reason;
 
+use super::deleted_claims::deleted_claims;
 use super::{ConditionText, StatusFacts, no, unknown, yes};
 use crate::model::intent::Intent;
 use crate::model::member_report::{AlarmReport, MemberReport, PrefixSize, Role};
@@ -10,6 +11,9 @@ use crate::model::member_report::{AlarmReport, MemberReport, PrefixSize, Role};
 pub(super) const STALL_MS_MIN: u64 = 3_000;
 
 pub(super) fn storage_healthy(facts: &StatusFacts<'_>) -> ConditionText {
+    if let Some(message) = deleted_claims(facts) {
+        return no(Reason::ClaimDeleted, message);
+    }
     if let Some(names) = facts.members_that(|report| report.rot_open > 0) {
         return no(
             Reason::CorruptionDetected,

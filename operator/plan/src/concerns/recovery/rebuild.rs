@@ -23,7 +23,6 @@ use crate::model::step::ObjectStep;
 use crate::model::step::recovery::{RecoveryStep, VolumeTask};
 use crate::parse::repository::check_location;
 use crate::pass::{Next, Pass, act};
-use crate::view::ClusterView;
 
 /// The inspection of a member's volume normally finishes within this time. If it takes longer, the status suggests that
 /// the member may be permanently lost.
@@ -46,6 +45,7 @@ pub(crate) fn rebuild(pass: &mut Pass<'_>) -> Next {
         .unwrap_or_else(|| attempt.inspect(&mut status));
     let is_approved = status.plan_hash.is_some() && attempt.spec.approve == status.plan_hash;
     let keeps_serving = attempt.is_replacement() && !is_approved;
+    let spec = attempt.spec;
     if let Some(request) = request {
         if matches!(decision, Decision::Blocked(Blocked::RecoveryBlocked { .. })) {
             status.phase = RecoveryPhase::Blocked;
@@ -58,6 +58,7 @@ pub(crate) fn rebuild(pass: &mut Pass<'_>) -> Next {
         // not blocked by a pending approval or by an inspection pod that Kubernetes rejects.
         return Some(decision).filter(|decision| matches!(decision, Decision::Act(step) if !pass.is_put_off(step)));
     }
+    pass.recovery = Some(spec);
     pass.operate(Operation::Recover, None);
     Some(decision)
 }
@@ -128,8 +129,7 @@ impl RebuildAttempt<'_> {
         }
         for record in view.records.values().filter(|record| !self.spec.lost_members.contains(&record.name)) {
             let (member, report) = (&record.name, view.report(record));
-            let is_deleted = view.volume(record).is_some_and(|volume| volume.deletion == Deletion::Requested);
-            if is_deleted && report.is_some_and(|report| report.fault.is_empty()) && !ClusterView::is_ending(record) {
+            if view.may_vote(record) && view.has_deleted_claim(record) {
                 return Some(blocked(format!(
                     "stopping {member} would destroy its data, because its volume claim was deleted. Save the data with \
                      `kubectl quorate backup --member {member} --consistency eventual`, then repeat with `--lost {member}`"

@@ -71,7 +71,7 @@ pub(crate) fn report_committed(pass: &mut Pass<'_>, next: &Decision) {
     } else {
         // If a rejected step is waiting for a retry, report that step instead of the current decision, because the
         // recovery may depend on the rejected step.
-        let postponed = pass.report.refused.clone();
+        let postponed = pass.report.refused.first().cloned();
         (RecoveryPhase::Restoring, postponed.unwrap_or_else(|| describe(pass, next)))
     };
     set_status(pass, request, RecoveryStatus { phase, message, ..request.status.clone().unwrap_or_default() });

@@ -25,8 +25,7 @@ pub(crate) fn stop_follower(pass: &mut Pass<'_>) -> Next {
     if source(pass.cluster).is_some() && pass.cluster.replicas > 0 {
         return None;
     }
-    let step = deletion(live_pods(pass.view.observed).next()?).into();
-    if pass.is_put_off(&step) { None } else { act(step) }
+    act(deletion(live_pods(pass.view.observed).next()?))
 }
 
 pub(crate) fn keep_follower(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {

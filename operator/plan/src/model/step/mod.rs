@@ -296,17 +296,6 @@ impl Step {
             Step::Object(step) => Step::Object(step.without_versions()),
         }
     }
-
-    /// Whether this step may be postponed if it is refused. A step may be postponed if no other step depends on it.
-    pub fn may_be_put_off(&self) -> bool {
-        match self {
-            Step::Member(step) => matches!(
-                step,
-                MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } | MemberStep::ChangeRole { .. }
-            ),
-            Step::Object(step) => step.may_be_put_off(),
-        }
-    }
 }
 
 impl MemberStep {
@@ -376,38 +365,6 @@ impl ObjectStep {
             | ObjectStep::RemoveFinalizer => {}
         }
         step
-    }
-
-    fn may_be_put_off(&self) -> bool {
-        match self {
-            ObjectStep::ApplyObjects { .. }
-            | ObjectStep::SetEndpoints { .. }
-            | ObjectStep::RestoreObject(_)
-            | ObjectStep::SetBudget { .. }
-            | ObjectStep::CreateMember { .. }
-            | ObjectStep::ApplyTemplate { .. }
-            | ObjectStep::ResizeMember { .. }
-            | ObjectStep::DeleteRecord { .. }
-            | ObjectStep::CreateVolume { .. }
-            | ObjectStep::GrowVolume { .. }
-            | ObjectStep::DeleteVolume { .. }
-            | ObjectStep::Recovery(RecoveryStep::StartTask(_))
-            | ObjectStep::CreateFollower(_)
-            | ObjectStep::DeleteFollower { .. }
-            | ObjectStep::ReleaseVolume { .. } => true,
-            ObjectStep::AddFinalizer
-            | ObjectStep::RecordBootstrap { .. }
-            | ObjectStep::RecordMemberId { .. }
-            | ObjectStep::StartMember { .. }
-            | ObjectStep::SealSeed { .. }
-            | ObjectStep::RestartMember { .. }
-            | ObjectStep::MarkRetiring { .. }
-            | ObjectStep::StopMember { .. }
-            | ObjectStep::DeletePod { .. }
-            | ObjectStep::AdoptVolume { .. }
-            | ObjectStep::Recovery(_)
-            | ObjectStep::RemoveFinalizer => false,
-        }
     }
 
     fn member(&self) -> Option<&str> {

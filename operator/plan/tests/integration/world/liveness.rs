@@ -59,7 +59,8 @@ impl World {
         let staying = voters.len() - leaving.filter(|id| voters.contains(id)).count();
         let is_missing = is_managed && self.serves() && i32::try_from(staying).unwrap() < self.spec.replicas;
         let budget = self.objects.budget_min_available.unwrap_or(0) as usize;
-        let blocks_drain = is_managed && voters.len() > 2 && budget >= voters.len();
+        let is_healthy = self.voters_on_deleted_claims().is_empty();
+        let blocks_drain = is_managed && is_healthy && voters.len() > 2 && budget >= voters.len();
         let (is_failing, down) =
             (cluster_runs && !self.accepts_writes(), self.voter_kept_down().filter(|_| is_managed));
         let (lasting, now_ms) = (&mut self.lasting, self.now_ms);

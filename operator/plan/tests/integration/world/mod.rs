@@ -4,10 +4,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
+mod deleted_claims;
 mod edits;
 mod events;
 mod liveness;
 mod nodes;
+mod refusals;
 mod replica;
 pub mod run;
 pub mod scenarios;
@@ -124,6 +126,7 @@ pub struct World {
     pub claims_max: Option<usize>,
     /// The steps that the ResourceQuota has rejected.
     over_quota: Vec<DeferredStep>,
+    refusal: Option<refusals::LastingRefusal>,
     /// The fault that makes writes fail although there is a leader, and the time at which the fault began.
     write_fault: Option<(writes::WriteFault, u64)>,
     /// The role of this cluster, and the state of the other cluster. `None` unless the scenario has a replica cluster.
@@ -182,6 +185,7 @@ impl World {
             volume_nodes: BTreeMap::new(),
             claims_max: None,
             over_quota: Vec::new(),
+            refusal: None,
             write_fault: None,
             sites: None,
             load: None,
@@ -571,7 +575,13 @@ impl World {
             reports,
             probe: Some(Probe { age_ms: 0, outcome: serves.then_some(self.raft.commit).ok_or("no leader".to_owned()) }),
             tls: None,
-            deferred: self.over_quota.iter().filter(|_| self.claims_max.is_some()).cloned().collect(),
+            deferred: self
+                .over_quota
+                .iter()
+                .filter(|_| self.claims_max.is_some())
+                .cloned()
+                .chain(self.recently_refused())
+                .collect(),
             neighbours: None,
             inventory: None,
             hosts: self.hosts(),
@@ -688,6 +698,8 @@ impl World {
             }
         }
         self.check_approval(step);
+        self.refuse(step)?;
+        self.check_copies(step);
         match step {
             Step::Member(step) => self.ask(step),
             Step::Object(step) => self.change(step),
@@ -1162,7 +1174,9 @@ impl World {
         let led = id.is_some() && id == self.raft.leader;
         let before = self.has_quorum_of_disks();
         let ready = self.observe().reports.iter().filter(|w| w.ready).count();
-        if evict == Eviction::Evict && ready <= self.objects.budget_min_available.unwrap_or(0) as usize {
+        // While a deleted claim has closed the budget, the operator deletes the pod after its evictions were refused.
+        let is_evicted = evict == Eviction::Evict && self.voters_on_deleted_claims().is_empty();
+        if is_evicted && ready <= self.objects.budget_min_available.unwrap_or(0) as usize {
             return Err(Refused("the disruption budget allows no eviction".to_owned()));
         }
         self.end_pod(at, pod_uid)?;
