@@ -88,6 +88,13 @@ installCRDs: true
 # With installCRDs, install admission policies that keep `helm rollback` from downgrading the CRDs, which would erase newer fields.
 preventCRDDowngrade: true
 
+# A NetworkPolicy that closes the operator's metrics port, which shows the names and state of all clusters. It does not restrict egress.
+networkPolicy:
+  enabled: true
+  # The sources that may read the operator's metrics, in the format of a cluster's spec.network.monitoringFrom. Defaults to pods labeled
+  # app.kubernetes.io/name=prometheus in the operator's namespace or, with monitoring.operator.enabled, in any namespace.
+  monitoringFrom: []
+
 # Objects for Prometheus and Grafana. All of them are off by default.
 monitoring:
   # Labels by which Prometheus selects monitors and rules, such as release: kube-prometheus-stack.
