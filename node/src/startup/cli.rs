@@ -6,19 +6,27 @@ use std::process::{Command, ExitCode};
 use quorate_datadir::checkpoints::NoMemoryToLoad;
 
 use super::logging::MemberLogs;
+use super::termination_log;
 use crate::Args;
 
 /// Runs a member that is configured by the command line and the environment.
 pub fn main() -> ExitCode {
     quorate_process::prepare();
-    let args = Args::of_this_process();
+    let args = Args::of_this_process().unwrap_or_else(|error| {
+        if error.use_stderr() {
+            termination_log::record_failure(&error.to_string());
+        }
+        error.exit()
+    });
     let logs = match MemberLogs::start(&args) {
         Ok(logs) => logs,
         Err(error) => {
+            termination_log::record_failure(&format!("{error:#}"));
             quorate_process::note(&format!("quorate-node: {error:#}"));
             return ExitCode::FAILURE;
         }
     };
+    termination_log::record_panics();
     for remark in &args.remarks {
         tracing::warn!("{remark}");
     }

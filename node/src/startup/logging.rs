@@ -82,6 +82,7 @@ impl MemberLogs {
     /// Logs why the member exits. The reason is always written to standard error as well, where the user who started
     /// the member expects it.
     pub(super) fn report_failure(&self, why: &str) {
+        super::termination_log::record_failure(why);
         self.messages.report_exit("quorate-node", why);
         if !self.has_stderr {
             let stderr = Log::on(io::stderr());

@@ -17,6 +17,7 @@ mod remedies;
 mod repair;
 mod restore;
 mod shutdown;
+mod termination_log;
 pub(crate) mod threads;
 
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};

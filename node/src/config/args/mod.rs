@@ -255,8 +255,11 @@ fn reachable(urls: &[String]) -> Vec<String> {
 }
 
 impl Args {
-    /// Parses this process's flags. For `--help`, `--version` or invalid flags, prints a message and exits.
-    pub fn of_this_process() -> Args {
+    /// Parses this process's flags.
+    ///
+    /// # Errors
+    /// Returns the message to print for `--help`, `--version` or invalid flags.
+    pub fn of_this_process() -> Result<Args, Error> {
         let words: Result<Vec<String>, _> = std::env::args_os().map(std::ffi::OsString::into_string).collect();
         let variables =
             std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -265,10 +268,9 @@ impl Args {
             variables: &variables,
             file: &|path| quorate_yaml::decode(&std::fs::read(path)?).map_err(std::io::Error::other),
         };
-        let read = words
+        words
             .map_err(|word| Error::raw(ErrorKind::InvalidUtf8, format!("{word:?} is not UTF-8\n")))
-            .and_then(|words| Args::read(words, &environment));
-        read.unwrap_or_else(|error| error.exit())
+            .and_then(|words| Args::read(words, &environment))
     }
 
     fn read(words: Vec<String>, environment: &FlagEnvironment<'_>) -> Result<Args, Error> {
