@@ -518,6 +518,7 @@ mod tests {
             activated: true,
             ready: true,
             not_ready_reason: String::new(),
+            unresolved_peer_url: None,
             fault: String::new(),
             disk_low: false,
             rot_open: 0,

@@ -108,10 +108,6 @@ mod tokens;
 pub mod trace;
 pub mod volume;
 
-/// The words with which a member that is not ready reports that it cannot resolve a peer's name. The operator
-/// recognizes them.
-pub const DNS_FAILURE: &str = "DNS does not resolve";
-
 pub use batches::{BATCH_SIZE_BUCKETS, BatchLimits, BatchSizes};
 pub use cluster_version::PeerVersions;
 pub use consistency::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency};

@@ -152,7 +152,7 @@ vocabulary! {
         MemberUnhealthy [Ready, Degraded],
         /// The members report a fault that no other reason covers. `status.findings` has its cause and remedy.
         FaultDiagnosed [Degraded],
-        /// The node of a member does not respond to Kubernetes.
+        /// The node of a member does not respond to Kubernetes, or no longer exists.
         NodeNotReady [Ready, Degraded],
         /// A member cannot be scheduled, because the node that it needs is cordoned.
         NodeCordoned [Ready, Degraded],

@@ -129,12 +129,14 @@ pub use model::member_report::{
 pub use model::observation::{
     ClusterAccess, DeferredStep, Neighbours, Observation, OtherCluster, Presence, SharedObjects, TlsReport,
 };
+pub use model::pod_fault::{ExitCause, LastExit, PodRefusal, RefusalCause};
 pub use model::report::{BelowFloor, Blocked, Decision, Operation, Plan, PlannedStep, Report, Waiting};
 pub use model::step::{Eviction, MemberStep, ObjectStep, RecordFor, Step, StepName};
 pub use participants::{FoundParticipant, Standing, cas_by_cluster};
 pub use planner::plan;
 pub use quorate_member::ClusterVersion;
 pub use quorate_member::health::NEARLY_FULL_PERCENT;
+pub use quorate_member::slowness::SlowCause;
 pub use status::{StatusInput, shown, status};
 pub use view::budget_floor;
 

@@ -44,6 +44,7 @@ pub fn running(image: &str) -> MemberRecord {
         image: image.to_owned(),
         node: None,
         zone: None,
+        node_state: None,
         scheduled_ms: None,
         created_ms: 0,
         tls_modes,

@@ -11,13 +11,14 @@ use std::collections::BTreeMap;
 
 use quorate_api::ConditionReason;
 use quorate_api::units::counted;
-use quorate_member::DNS_FAILURE;
 
+use crate::model::host::{NodeHealth, NodeState};
 use crate::model::member::{
     ClusterId, ConfigId, Deletion, MemberId, MemberRecord, PodPhase, PodReadiness, Termination, Volume,
 };
 use crate::model::member_report::{ConfigMember, MemberProgress, MemberReport, Role};
 use crate::model::observation::Observation;
+use crate::model::pod_fault::{ExitCause, RefusalCause};
 
 /// Maximum age of a member report on which a step may be based. With WAN timing, this allows a leader to miss two
 /// confirmations of its leadership.
@@ -30,21 +31,6 @@ pub const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// A pod that is still terminating this long after its grace period is stuck.
 const HANGS_AFTER_MS: u64 = 60_000;
-
-/// The container waiting reasons that occur during a normal start.
-const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
-
-/// Words in the scheduler's message that point to the pod's own demands.
-const SPEC_OBSTACLES: [&str; 2] = ["Insufficient", "Pod's node affinity"];
-/// Words in the scheduler's message that point to the state of a node, each with its reason and explanation.
-const NODE_OBSTACLES: [(&str, (ConditionReason, &str)); 3] = [
-    (
-        "were unschedulable",
-        (ConditionReason::NodeCordoned, "it waits for a cordoned node; uncordon the node when its maintenance is over"),
-    ),
-    ("node.kubernetes.io/unreachable", (ConditionReason::NodeNotReady, "it waits for a node that is unreachable")),
-    ("node.kubernetes.io/not-ready", (ConditionReason::NodeNotReady, "it waits for a node that is not ready")),
-];
 
 /// An observation with its member records indexed by name and its leader identified.
 #[derive(Debug)]
@@ -159,37 +145,37 @@ impl<'a> ClusterView<'a> {
 
     /// Returns the reason why the pod cannot be created or cannot start. Returns `None` during a normal start.
     pub fn refusal(record: &MemberRecord) -> Option<&str> {
-        let Some(pod) = &record.pod else { return record.refused.as_deref() };
-        let reason = pod.waiting_reason.as_deref()?;
-        (!STARTING.contains(&reason)).then_some(reason)
+        match &record.pod {
+            Some(pod) => pod.waiting_reason.as_deref(),
+            None => record.refused.as_ref().map(|refusal| refusal.message.as_str()),
+        }
     }
 
     /// Returns the cause if a node, and not the spec, keeps the member down.
     pub fn node_fault(record: &MemberRecord) -> Option<(ConditionReason, String)> {
         let pod = record.pod.as_ref()?;
-        if pod.phase == PodPhase::Unknown {
-            let node = pod.node.as_deref().unwrap_or_default();
-            return Some((
-                ConditionReason::NodeNotReady,
-                format!("its node {node} is not ready; see kubectl describe node {node}"),
-            ));
+        match (&pod.node, &pod.node_state) {
+            (Some(_), Some(NodeState { name, health: NodeHealth::Deleted })) => {
+                Some((ConditionReason::NodeNotReady, format!("its node {name} no longer exists")))
+            }
+            (Some(node), _) => (pod.phase == PodPhase::Unknown).then(|| {
+                (
+                    ConditionReason::NodeNotReady,
+                    format!("its node {node} is not ready; see kubectl describe node {node}"),
+                )
+            }),
+            (None, Some(node)) => awaited_node_fault(node),
+            (None, None) => unknown_node_fault(record),
         }
-        let verdict = record.refused.as_deref().filter(|_| pod.node.is_none())?;
-        if SPEC_OBSTACLES.iter().any(|words| verdict.contains(words)) {
-            return None;
-        }
-        let (reason, cause) =
-            NODE_OBSTACLES.into_iter().find_map(|(words, fault)| verdict.contains(words).then_some(fault))?;
-        Some((reason, format!("{cause} (the scheduler reports: {verdict})")))
     }
 
     /// Returns the cause if the member's surroundings keep it from serving: its node, or DNS.
     pub fn outside_fault(&self, record: &MemberRecord) -> Option<(ConditionReason, String)> {
         let Some(report) = self.report(record) else { return ClusterView::node_fault(record) };
-        let at = report.not_ready_reason.find(DNS_FAILURE)?;
+        let url = report.unresolved_peer_url.as_ref().filter(|_| !report.ready)?;
         Some((
             ConditionReason::DNSFailure,
-            format!("{}; check the DNS service of Kubernetes", &report.not_ready_reason[at..]),
+            format!("DNS does not resolve its peers, such as {url}; check the DNS service of Kubernetes"),
         ))
     }
 
@@ -200,7 +186,7 @@ impl<'a> ClusterView<'a> {
         }
         match &record.pod {
             None => match &record.refused {
-                Some(why) => format!("its pod was refused: {why}"),
+                Some(refusal) => format!("its pod was refused: {}", refusal.message),
                 None => "the pod does not exist yet".to_owned(),
             },
             Some(pod) => {
@@ -216,17 +202,44 @@ impl<'a> ClusterView<'a> {
                     },
                 });
                 let reason = match &record.refused {
-                    Some(why) => format!("{reason}: {why}"),
+                    Some(refusal) => format!("{reason}: {}", refusal.message),
                     None => reason,
                 };
                 // A clean exit does not explain why the member is down.
-                match pod.last_exit.as_deref().filter(|exit| *exit != "Completed" && !reason.contains(exit)) {
-                    Some(exit) => format!("{reason}, last exit {exit}, {}", counted(pod.restarts, "restart")),
-                    None => reason,
-                }
+                let Some(exit) = pod.last_exit.as_ref().filter(|exit| exit.cause != ExitCause::Completed) else {
+                    return reason;
+                };
+                let message = exit.message.as_ref().map(|message| format!(" ({message})")).unwrap_or_default();
+                format!("{reason}, last exit {}{message}, {}", exit.reason, counted(pod.restarts, "restart"))
             }
         }
     }
+}
+
+/// Returns the fault of the node for which a pending pod waits, because its volume is there.
+fn awaited_node_fault(NodeState { name, health }: &NodeState) -> Option<(ConditionReason, String)> {
+    let (reason, fault) = match health {
+        NodeHealth::Ready => return None,
+        NodeHealth::Cordoned => {
+            (ConditionReason::NodeCordoned, "is cordoned; uncordon the node when its maintenance is over".to_owned())
+        }
+        NodeHealth::NotReady => {
+            (ConditionReason::NodeNotReady, format!("is not ready; see kubectl describe node {name}"))
+        }
+        NodeHealth::Deleted => (ConditionReason::NodeNotReady, "no longer exists".to_owned()),
+    };
+    Some((reason, format!("its volume is on node {name}, which {fault}")))
+}
+
+/// Returns the fault of a pending pod whose node is not known. The scheduler's summary covers all nodes, so a cordon
+/// counts only if no node fails the pod's own demands.
+fn unknown_node_fault(record: &MemberRecord) -> Option<(ConditionReason, String)> {
+    let summary = &record.refused.as_ref()?.message;
+    let may_be_spec =
+        record.is_refused_for(RefusalCause::Resources) || record.is_refused_for(RefusalCause::NodeAffinity);
+    let cause = "it waits for a cordoned node; uncordon the node when its maintenance is over";
+    (record.is_refused_for(RefusalCause::Cordon) && !may_be_spec)
+        .then(|| (ConditionReason::NodeCordoned, format!("{cause} (the scheduler reports: {summary})")))
 }
 
 /// Returns the confirmed leader with the highest term. If there is no confirmed leader, the current membership is

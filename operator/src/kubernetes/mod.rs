@@ -5,6 +5,8 @@
 //! | [`client`] | the connection to the API server |
 //! | [`render`] | builds objects from an intent |
 //! | [`observe`] | reads objects, live or from watches |
+//! | `messages` | recognizes the causes in the messages of Kubernetes |
+//! | `pod_usage` | computes what the scheduler and quotas charge for a pod |
 //! | `drift` | compares objects with the spec |
 //! | `act` | executes one step, with its preconditions |
 //! | `status` | writes the status, Events and Service endpoints |
@@ -21,7 +23,9 @@ pub mod certificates;
 pub mod client;
 mod controller;
 mod drift;
+mod messages;
 pub mod observe;
+mod pod_usage;
 mod queue;
 pub mod render;
 mod status;

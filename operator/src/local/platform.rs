@@ -223,6 +223,7 @@ fn pod(record: &str, supervisor: &Supervisor) -> Option<Pod> {
         has_started: process.is_running(),
         restarts: 0,
         last_exit: None,
+        node_state: None,
         out_of_reach: None,
         is_restart_asked: false,
         finalizer: None,

@@ -19,7 +19,7 @@ use futures::future::join_all;
 use quorate_plan::replica::RoleChange;
 use quorate_plan::{
     AlarmReport, AuthenticationReport, ClusterId, ClusterVersion, ConfigId, ConfigMember, MemberId, MemberProgress,
-    MemberRecord, MemberReport, MemberStep, Probe, ReplicationHealth, RestoreReport, Role, SlowReport,
+    MemberRecord, MemberReport, MemberStep, Probe, ReplicationHealth, RestoreReport, Role, SlowCause, SlowReport,
     TransactionsReport,
 };
 use quorate_proto::admin::v1 as wire;
@@ -433,10 +433,15 @@ fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: S
         activated: answer.activated,
         ready: answer.ready,
         not_ready_reason: answer.not_ready_reason,
+        unresolved_peer_url: Some(answer.unresolved_peer_url).filter(|url| !url.is_empty()),
         fault: answer.fault,
         disk_low: answer.disk_low,
         rot_open: answer.rot_open,
-        slow: answer.slow.map(|slow| SlowReport { description: slow.description, for_ms: slow.for_ms }),
+        slow: answer.slow.map(|slow| SlowReport {
+            lacks_cpu: slow.cause == SlowCause::Cpu.name(),
+            description: slow.description,
+            for_ms: slow.for_ms,
+        }),
         replication: answer.replication.map(replication_health),
         consistency_violation: answer.consistency_violation,
         audit_age_ms: answer.audit_age_ms.unwrap_or(u64::MAX),

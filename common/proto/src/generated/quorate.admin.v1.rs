@@ -198,6 +198,9 @@ pub struct StatusResponse {
     /// this member's verdict and findings for the whole cluster, without members; absent before release 0.6
     #[prost(message, optional, tag = "83")]
     pub diagnosis: ::core::option::Option<super::super::v1::Diagnosis>,
+    /// the URL of one peer if DNS resolves the name of no peer; otherwise empty
+    #[prost(string, tag = "84")]
+    pub unresolved_peer_url: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Slowness {

@@ -58,14 +58,18 @@ fn members(config: &Membership) -> Vec<pb::Member> {
     config.members.iter().map(member).collect()
 }
 
-/// Returns a remark if no peer's name resolves. A single name may be missing because that peer was removed.
-fn dns_failure(handle: &crate::engine::handle::Handle) -> String {
+/// Returns the URL of one peer if no peer's name resolves. A single name may be missing because that peer was removed.
+fn unresolved_peer_url(handle: &crate::engine::handle::Handle) -> Option<String> {
     let (status, own) = (handle.status(), handle.identity().member_id);
     let mut peers = status.raft.newest_config.config.members.iter().filter(|(id, _)| **id != own).peekable();
     let url = peers.peek().and_then(|(_, info)| info.peer_urls.first());
-    match url.filter(|_| peers.all(|(id, _)| handle.traffic().is_unresolved(*id))) {
-        Some(url) => format!("; {} its peers, such as {url}", quorate_member::DNS_FAILURE),
-        None => String::new(),
+    url.filter(|_| peers.all(|(id, _)| handle.traffic().is_unresolved(*id))).cloned()
+}
+
+fn with_dns_failure(reason: &str, unresolved_url: Option<&str>) -> String {
+    match unresolved_url {
+        Some(url) => format!("{reason}; DNS does not resolve its peers, such as {url}"),
+        None => reason.to_owned(),
     }
 }
 
@@ -174,6 +178,7 @@ impl Call<AdminApi> {
         // The applied index may have been read later than the commit index, so report the higher value.
         let commit = raft.commit.max(overview.applied_index());
         let reason = self.readiness.reason();
+        let unresolved = unresolved_peer_url(self.handle());
         pb::StatusResponse {
             findings: Vec::new(),
             diagnosis: None,
@@ -210,9 +215,8 @@ impl Call<AdminApi> {
             last_failover_ms: status.last_failover_ms,
             activated: status.is_activated,
             ready: reason.is_none(),
-            not_ready_reason: reason
-                .map(|reason| format!("{reason}{}", dns_failure(self.handle())))
-                .unwrap_or_default(),
+            not_ready_reason: reason.map(|reason| with_dns_failure(&reason, unresolved.as_deref())).unwrap_or_default(),
+            unresolved_peer_url: unresolved.unwrap_or_default(),
             revision: overview.revision().cast_unsigned(),
             db_size_bytes: overview.size_bytes(),
             fault: fault(raft).to_owned(),

@@ -24,6 +24,7 @@ use super::records::{recreate_pod, start};
 use super::removal::{abandon, mark};
 use super::repair::RESTART_MS_MAX;
 use crate::model::member::{Deletion, MemberRecord, Pod, RetireReason, Running, Termination, record_ref};
+use crate::model::pod_fault::RefusalCause;
 use crate::model::report::{Decision, Operation, Waiting};
 use crate::model::step::ObjectStep;
 use crate::pass::{Next, Pass, act};
@@ -54,7 +55,7 @@ fn stopped_for_ms(pass: &Pass<'_>, voter: &MemberRecord) -> Option<u64> {
 }
 
 fn exceeds_quota(record: &MemberRecord) -> bool {
-    record.pod.is_none() && record.refused.as_ref().is_some_and(|why| why.contains("exceeded quota"))
+    record.pod.is_none() && record.is_refused_for(RefusalCause::Quota)
 }
 
 /// Returns the voters that have their data and should be running, but whose pods lack a node or resource quota.
@@ -186,7 +187,7 @@ fn requires_own_node(pass: &Pass<'_>) -> bool {
 /// workload can cause the same message, so this holds only for the learner's first pods.
 fn has_outdated_verdict(pass: &Pass<'_>, learner: &MemberRecord, pending: &Pod) -> bool {
     let holds_node = |r: &MemberRecord| r.retirement.is_some() && r.pod.as_ref().is_some_and(|pod| pod.node.is_some());
-    learner.refused.as_ref().is_some_and(|verdict| verdict.contains("existing pods anti-affinity"))
+    learner.is_refused_for(RefusalCause::AntiAffinity)
         && pending.created_ms < learner.created_ms.saturating_add(RESTART_MS_MAX)
         && !pass.records().into_iter().any(holds_node)
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use quorate_api::scheduling::{NodeSelectorOperator, NodeSelectorRequirement, NodeSelectorTerm};
-use quorate_api::{PodTemplate, TaintEffect, Toleration, TolerationOperator};
+use quorate_api::{PodTemplate, Toleration};
 
 use crate::model::host::{ComputeAmounts, MemberHost, RefusedResize, TAINT_CORDONED, VolumeReach};
 use crate::model::member::MemberRecord;
@@ -127,11 +127,5 @@ fn closing_taint<'a>(pass: &Pass<'_>, host: &'a MemberHost) -> Option<&'a str> {
 }
 
 pub(super) fn untolerated_taint<'a>(tolerations: &[Toleration], host: &'a MemberHost) -> Option<&'a str> {
-    let tolerates = |toleration: &Toleration, (key, value): &(String, String)| {
-        matches!(toleration.effect, None | Some(TaintEffect::Any | TaintEffect::NoSchedule))
-            && toleration.key.as_ref().is_none_or(|own| own.is_empty() || own == key)
-            && (toleration.operator == TolerationOperator::Exists
-                || toleration.value.as_deref().unwrap_or_default() == value)
-    };
-    host.taints.iter().find(|taint| !tolerations.iter().any(|one| tolerates(one, taint))).map(|(key, _)| key.as_str())
+    host.untolerated_taints(tolerations).first().map(|taint| taint.key.as_str())
 }

@@ -11,9 +11,10 @@ use super::node_fit::{closed_node, lacks_capacity, unsuitable_node};
 use super::records::{is_needed_to_wake, recreate_pod};
 use super::repair::pending_loss;
 use super::stop_guard::{Downtime, SIZE_WITHOUT_MARGIN, stop_objection};
-use super::symptoms::{first_worse, was_out_of_memory};
+use super::symptoms::first_worse;
 use crate::model::host::KEPT_RESOURCES;
 use crate::model::member::{MemberRecord, Resizable, Running, Termination, record_ref};
+use crate::model::pod_fault::{ExitCause, RefusalCause};
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
 use crate::model::step::{Eviction, ObjectStep};
 use crate::pass::{Next, Pass, act};
@@ -130,7 +131,7 @@ pub(crate) fn resize(pass: &Pass<'_>, record: &MemberRecord) -> Next {
         .resizable
         .as_ref()
         .is_some_and(|now| keeps_memory(now) && keeps_threads(now) && now.base_hash == pass.cluster.base_hash());
-    if !fits || lacks_capacity(pass, record) || was_out_of_memory(record) || pass.view.report(record).is_none() {
+    if !fits || lacks_capacity(pass, record) || record.was_out_of_memory() || pass.view.report(record).is_none() {
         return None;
     }
     let (pod_uid, template_hash) = (pod.uid.clone(), pass.template_hash.clone());
@@ -143,8 +144,7 @@ fn canary(record: &MemberRecord, works: bool) -> Decision {
     let reason = ClusterView::why_down(record);
     let member = record.name.clone();
     // A crashing container has no waiting reason while it briefly runs.
-    let has_crashed =
-        record.pod.as_ref().is_some_and(|pod| matches!(pod.last_exit.as_deref(), Some("OOMKilled" | "Error")));
+    let has_crashed = matches!(record.exit_cause(), Some(ExitCause::OutOfMemory | ExitCause::Failed));
     let is_excused =
         ClusterView::node_fault(record).is_some() || (works && is_bound_to_nodes(record) && !lacks_resources(record));
     if (ClusterView::refusal(record).is_some() || has_crashed) && !is_excused {
@@ -157,7 +157,7 @@ fn canary(record: &MemberRecord, works: bool) -> Decision {
 }
 
 fn lacks_resources(record: &MemberRecord) -> bool {
-    record.refused.as_deref().is_some_and(|verdict| verdict.contains("Insufficient"))
+    record.is_refused_for(RefusalCause::Resources)
 }
 
 pub(crate) fn restart(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Decision {

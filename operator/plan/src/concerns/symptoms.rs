@@ -4,15 +4,12 @@ use quorate_findings::FindingReason;
 
 use super::health::{is_up, runs};
 use crate::model::member::MemberRecord;
+use crate::model::pod_fault::ExitCause;
 use crate::pass::Pass;
 use crate::view::ConfirmedLeader;
 
 /// A single crash can have a cause outside the pod template.
 const CRASHES_MIN: u32 = 2;
-
-pub(super) fn was_out_of_memory(record: &MemberRecord) -> bool {
-    record.pod.as_ref().is_some_and(|pod| pod.last_exit.as_deref() == Some("OOMKilled"))
-}
 
 /// Returns the name of an updated member, and a fault that it has but no running member on another template has.
 pub(super) fn first_worse(
@@ -44,11 +41,12 @@ fn symptom(pass: &Pass<'_>, record: &MemberRecord, outdated: &[&MemberRecord]) -
         })
     };
     let keeps_crashing = |record: &MemberRecord| {
-        record.pod.as_ref().is_some_and(|pod| pod.restarts >= CRASHES_MIN && pod.last_exit.as_deref() == Some("Error"))
+        record.pod.as_ref().is_some_and(|pod| pod.restarts >= CRASHES_MIN)
+            && record.exit_cause() == Some(ExitCause::Failed)
     };
     let is_throttled = |record: &MemberRecord| {
         let slow = pass.view.report(record).and_then(|report| report.slow.as_ref());
-        pass.cluster.limits.cpu.is_some() && slow.is_some_and(|slow| slow.description.contains("CPU limit"))
+        pass.cluster.limits.cpu.is_some() && slow.is_some_and(|slow| slow.lacks_cpu)
     };
     // A resized pod keeps its count of restarts.
     let base_hash = |record: &MemberRecord| Some(record.pod.as_ref()?.resizable.as_ref()?.base_hash.clone());
@@ -56,7 +54,7 @@ fn symptom(pass: &Pass<'_>, record: &MemberRecord, outdated: &[&MemberRecord]) -
     if let Some(alarms) = full(record).filter(|_| is_new(&|member| full(member).is_some())) {
         let (size, quota) = (alarms.size_bytes >> 20, alarms.quota_bytes >> 20);
         Some(format!("is out of space: it has {size} Mi of data and a quota of {quota} Mi"))
-    } else if is_recent && is_new(&was_out_of_memory) {
+    } else if is_recent && is_new(&MemberRecord::was_out_of_memory) {
         Some("ran out of memory (OOMKilled)".to_owned())
     } else if is_recent && !may_be_resized && is_new(&keeps_crashing) {
         Some("has crashed repeatedly".to_owned())

@@ -4,6 +4,8 @@ use quorate_api::backup::PointInTimeWindow;
 use quorate_api::{Condition, ConditionStatus};
 use serde::Deserialize;
 
+use super::pod_fault::ExitCause;
+
 /// The flags of `quorate-backup` that the operator sets from a field of every resource that uses a repository.
 const REPOSITORY_FIELDS: [(&str, &str); 9] = [
     ("--repository", "repository"),
@@ -135,19 +137,18 @@ pub struct BackupOutputEntry {
 }
 
 impl BackupOutput {
-    /// Returns the result of a terminated container. `reason` is the termination reason that the kubelet reports, such
-    /// as `OOMKilled`.
+    /// Returns the result of a terminated container.
     ///
     /// # Errors
     /// Fails if the command failed, was killed, or left no result.
-    pub fn of_exit(code: i32, reason: &str, message: &str) -> Result<BackupOutput, BackupProblem> {
+    pub fn of_exit(code: i32, cause: ExitCause, message: &str) -> Result<BackupOutput, BackupProblem> {
         if let Ok(problem) = serde_json::from_str(message) {
             return Err(problem);
         }
         let failed = |why: &str| BackupProblem::new("Failed", format!("exit code {code}: {why}"));
         match code {
             0 => serde_json::from_str(message).map_err(|error| failed(&format!("invalid result: {error}"))),
-            _ if reason == "OOMKilled" => {
+            _ if cause == ExitCause::OutOfMemory => {
                 Err(BackupProblem::new("OutOfMemory", "the pod ran out of memory; raise spec.resources.limits.memory"))
             }
             129.. => Err(BackupProblem::new("Interrupted", format!("the process was killed by signal {}", code - 128))),

@@ -4,6 +4,9 @@ use std::fmt;
 
 use quorate_api::TlsMode;
 
+use super::host::NodeState;
+use super::pod_fault::{ExitCause, LastExit, PodRefusal, RefusalCause};
+
 /// The scheduler's reason for a pod that fits no node.
 pub const UNSCHEDULABLE: &str = "Unschedulable";
 /// The waiting reason that is reported instead of `Unschedulable` if the pod's volume excludes some nodes.
@@ -70,10 +73,23 @@ pub struct MemberRecord {
     pub created_ms: u64,
     /// The TLS modes with which the member's next pod will start.
     pub tls_modes: TlsModes,
-    /// The API server's reason for rejecting the member's pod, or the scheduler's or kubelet's reason for not starting
-    /// it.
-    pub refused: Option<String>,
+    pub refused: Option<PodRefusal>,
     pub pod: Option<Pod>,
+}
+
+impl MemberRecord {
+    pub(crate) fn is_refused_for(&self, cause: RefusalCause) -> bool {
+        self.refused.as_ref().is_some_and(|refusal| refusal.causes.contains(&cause))
+    }
+
+    /// Returns why the process in the member's pod last ended.
+    pub(crate) fn exit_cause(&self) -> Option<ExitCause> {
+        Some(self.pod.as_ref()?.last_exit.as_ref()?.cause)
+    }
+
+    pub(crate) fn was_out_of_memory(&self) -> bool {
+        self.exit_cause() == Some(ExitCause::OutOfMemory)
+    }
 }
 
 /// The TLS modes of a member's listeners.
@@ -196,8 +212,7 @@ pub struct Pod {
     pub has_started: bool,
     /// How often the member's process was restarted.
     pub restarts: u32,
-    /// The reason for the last exit of the member's process, such as "OOMKilled".
-    pub last_exit: Option<String>,
+    pub last_exit: Option<LastExit>,
     /// Why the member's admin port did not answer the operator. `None` if the port answered, or if the member is not
     /// listening yet.
     pub out_of_reach: Option<String>,
@@ -210,6 +225,9 @@ pub struct Pod {
     pub max_cluster_version: Option<String>,
     pub node: Option<String>,
     pub zone: Option<String>,
+    /// The state of the pod's node or, before the pod has one, of the node to which its volume is bound. `None` if
+    /// there is no such node, or if it could not be read.
+    pub node_state: Option<NodeState>,
     /// When the pod was bound to a node, in milliseconds since the Unix epoch.
     pub scheduled_ms: Option<u64>,
     /// The creation time, in milliseconds since the Unix epoch.

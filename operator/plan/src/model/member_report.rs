@@ -74,6 +74,8 @@ pub struct MemberReport {
     /// The result of the member's readiness check.
     pub ready: bool,
     pub not_ready_reason: String,
+    /// The URL of one peer, if DNS resolves the name of none of the member's peers.
+    pub unresolved_peer_url: Option<String>,
     /// Why the member must not take part in the cluster, such as corruption or a lost identity. Empty if there is no
     /// fault.
     pub fault: String,
@@ -112,6 +114,8 @@ pub struct SlowReport {
     /// The member's delay, that of its peers, and what to check.
     pub description: String,
     pub for_ms: u64,
+    /// Whether the member waits for the processor, rather than for its disk or the network.
+    pub lacks_cpu: bool,
 }
 
 /// The latest restore, as the replicated state records it. Times are milliseconds since the Unix epoch.

@@ -11,6 +11,7 @@ pub(crate) mod inventory;
 pub(crate) mod member;
 pub(crate) mod member_report;
 pub mod observation;
+pub(crate) mod pod_fault;
 pub mod replica;
 pub mod report;
 pub mod step;

@@ -59,6 +59,17 @@ pub struct Observation {
     pub followers: ObservedFollowers,
 }
 
+impl Observation {
+    /// Sets each pod's `node_state` from `hosts`.
+    pub fn derive_node_states(&mut self) {
+        for record in &mut self.records {
+            if let Some(pod) = &mut record.pod {
+                pod.node_state = self.hosts.get(&record.name).and_then(|host| host.state_for_pod(pod.node.is_some()));
+            }
+        }
+    }
+}
+
 /// A postponed step. The step was refused, or another actor repeatedly undid it. It is retried later, and other steps
 /// proceed in the meantime.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -172,9 +172,14 @@ impl<'a> StatusFacts<'a> {
         ids.filter(|(id, _)| id.len() >= 12).fold(text.to_owned(), |text, (id, name)| text.replace(&id, name))
     }
 
+    /// Returns the first member whose pod cannot be created or cannot start.
+    fn rejected_record(&self) -> Option<&MemberRecord> {
+        self.view.records.values().copied().find(|record| ClusterView::refusal(record).is_some())
+    }
+
     /// Returns the name of the first member whose pod cannot be created or cannot start, together with the reason.
     fn rejected_pod(&self) -> Option<String> {
-        let record = self.view.records.values().find(|r| ClusterView::refusal(r).is_some())?;
+        let record = self.rejected_record()?;
         Some(format!("{}: {}", record.name, ClusterView::why_down(record)))
     }
 

@@ -101,7 +101,7 @@ pub(super) fn stalled(facts: &StatusFacts<'_>) -> ConditionText {
             if facts.outside_fault().is_none()
                 && let Some(rejected) = facts.rejected_pod() =>
         {
-            let remedy = if rejected.contains("OOMKilled") {
+            let remedy = if facts.rejected_record().is_some_and(|record| record.was_out_of_memory()) {
                 "raise spec.resources.limits.memory"
             } else {
                 "correct or revert the setting that causes this"

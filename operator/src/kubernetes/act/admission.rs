@@ -11,13 +11,13 @@ use quorate_plan::{ClusterIdentity, Observation, admission_objection};
 use serde_json::json;
 
 use super::dry_run::{DryRunAnswer, answer_to, answer_to_next_pod, next_pod};
-use super::quota::{requests, usage};
 use super::{Act, ActResult, annotate, post_params};
 use crate::clock::now_ms;
 use crate::kubernetes::client::request::{timed, verdict};
 use crate::kubernetes::drift::pods::storage_change;
 use crate::kubernetes::observe::hosts::capacity_beside_others;
 use crate::kubernetes::observe::resize::ContainerSize;
+use crate::kubernetes::pod_usage::{requests, usage};
 use crate::platform::ActError;
 
 impl Act<'_> {
@@ -91,7 +91,7 @@ pub(crate) async fn retry_refused_pods(
         let mut set = timed(api.get(&record.name)).await?;
         let answer = without_digits(&answer_to(client, &next_pod(&set), |_| 0).await?.refusal().unwrap_or_default());
         // The other members' pods almost certainly get the same answer.
-        if answer == without_digits(known) || retried.get(&record.name) == Some(&answer) {
+        if answer == without_digits(&known.message) || retried.get(&record.name) == Some(&answer) {
             break;
         }
         annotate(&mut set, names::ANNOTATION_RETRIED, units::rfc3339(now_ms()));

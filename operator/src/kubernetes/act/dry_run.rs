@@ -18,14 +18,12 @@ use quorate_plan::{Deletion, Observation, Running, StartAs, ValidatedCluster};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::quota::{fits_after, usage};
+use super::quota::fits_after;
 use crate::kubernetes::client::request::{MANAGER, timed};
+use crate::kubernetes::messages::{MessageCause, has_cause};
+use crate::kubernetes::pod_usage::usage;
 use crate::kubernetes::render::objects::{self, RecordFacts};
 use crate::kubernetes::render::volume_task;
-
-/// Fragments of error messages that mean that the dry run could not be performed, rather than that the object is
-/// invalid. This happens if the operator lacks the permission or if a webhook has side effects.
-const INCONCLUSIVE: [&str; 2] = ["cannot create resource", "does not support dry run"];
 
 #[derive(Debug)]
 pub(super) enum DryRunAnswer<K> {
@@ -89,7 +87,7 @@ pub(super) async fn answer_to_next_pod(
 }
 
 fn is_refusal(message: &str, freed: impl Fn(&str) -> u128) -> bool {
-    !INCONCLUSIVE.iter().any(|words| message.contains(words)) && !fits_after(message, freed)
+    !has_cause(message, MessageCause::DryRunImpossible) && !fits_after(message, freed)
 }
 
 /// Checks with dry runs whether the objects that a pending recovery needs would be admitted, and stores the result in

@@ -8,7 +8,7 @@ pub(super) mod admission;
 pub(super) mod dry_run;
 pub(super) mod labels;
 pub(super) mod orphans;
-pub(super) mod quota;
+mod quota;
 mod recovery;
 mod resize;
 
@@ -36,6 +36,7 @@ use super::KubernetesPlatform;
 use super::client::dry_run::dry_running;
 use super::client::request::{MANAGER, timed, verdict};
 use super::drift::{self, managed};
+use super::messages::{MessageCause, has_cause};
 use super::observe::{NodeCache, RetirementMark};
 use super::render::objects::RecordFacts;
 use super::render::placement::Predecessor;
@@ -604,7 +605,7 @@ impl Act<'_> {
             // Recognize this error by its message, because the API server has no specific code for it. The
             // original message refers to the PersistentVolumeClaim, so replace it with a message about the spec
             // field that the user edited.
-            ActError::Failed(why) if why.contains("support resize") => ActError::NotExpandable(format!(
+            ActError::Failed(why) if has_cause(&why, MessageCause::NotExpandable) => ActError::NotExpandable(format!(
                 "spec.storage.size is {size}, but the storage class cannot expand volumes; with \
                          spec.storage.changePolicy Replace, members move to new volumes"
             )),
@@ -657,7 +658,7 @@ where
 /// Whether an eviction failed because the pod has two disruption budgets, as happens if a policy engine creates a
 /// budget for every workload.
 fn has_two_budgets(status: &Status) -> bool {
-    status.code == 500 && status.message.contains("more than one PodDisruptionBudget")
+    status.code == 500 && has_cause(&status.message, MessageCause::SeveralBudgets)
 }
 
 fn uid_only(uid: &str) -> Option<Preconditions> {

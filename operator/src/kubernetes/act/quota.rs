@@ -3,17 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, Pod};
-use quorate_api::units;
-use quorate_plan::host::ComputeAmounts;
-
-/// Parses a Kubernetes quantity, in the format that the API server writes, into thousandths of its unit.
-fn millis(quantity: &str) -> Option<u128> {
-    match quantity.strip_suffix('m') {
-        Some(millis) => millis.parse().ok(),
-        None => Some(u128::from(units::quantity_bytes(quantity)?) * 1_000),
-    }
-}
+use crate::kubernetes::messages::quota_lists;
+use crate::kubernetes::pod_usage::millis;
 
 /// Parses a list of resource amounts, such as `pods=1,requests.cpu=100m`.
 fn amounts(list: &str) -> Option<BTreeMap<&str, u128>> {
@@ -25,10 +16,10 @@ fn amounts(list: &str) -> Option<BTreeMap<&str, u128>> {
 /// returns the released amount of each resource, in thousandths.
 pub(super) fn fits_after(message: &str, freed: impl Fn(&str) -> u128) -> bool {
     let fits = || {
-        let (_, rest) = message.split_once("exceeded quota: ")?.1.split_once(", requested: ")?;
-        let (requested, rest) = rest.split_once(", used: ")?;
-        let (used, limited) = rest.split_once(", limited: ")?;
-        let (requested, used, limited) = (amounts(requested)?, amounts(used)?, amounts(limited)?);
+        let lists = quota_lists(message)?;
+        let requested = amounts(lists.requested)?;
+        let used = amounts(lists.used)?;
+        let limited = amounts(lists.limited)?;
         let each = requested.iter().map(|(resource, requested)| {
             Some(used.get(resource)?.saturating_sub(freed(resource)) + requested <= *limited.get(resource)?)
         });
@@ -37,43 +28,13 @@ pub(super) fn fits_after(message: &str, freed: impl Fn(&str) -> u128) -> bool {
     fits().unwrap_or(false)
 }
 
-/// Returns what the scheduler reserves for the pod.
-pub(super) fn requests(pod: &Pod) -> ComputeAmounts {
-    let used = |resource, unit: u128| u64::try_from(usage(pod, resource) / unit).unwrap_or(u64::MAX);
-    ComputeAmounts { cpu_millis: used("cpu", 1), memory_bytes: used("memory", 1_000) }
-}
-
-/// Returns how much of a quota resource, such as `limits.memory`, the pod uses, in thousandths.
-pub(crate) fn usage(pod: &Pod, resource: &str) -> u128 {
-    let has_ended =
-        matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"));
-    let (is_limit, name) = match resource {
-        "count/pods" => return 1_000,
-        _ if has_ended => return 0,
-        "pods" => return 1_000,
-        _ => match resource.strip_prefix("limits.") {
-            Some(name) => (true, name),
-            None => (false, resource.trim_start_matches("requests.")),
-        },
-    };
-    let Some(spec) = &pod.spec else { return 0 };
-    let amount = |container: &Container| {
-        let resources = container.resources.as_ref()?;
-        millis(&if is_limit { &resources.limits } else { &resources.requests }.as_ref()?.get(name)?.0)
-    };
-    // Sidecars run concurrently with the main containers. Other init containers run one at a time before them.
-    let (sidecars, init): (Vec<&Container>, Vec<&Container>) =
-        spec.init_containers.iter().flatten().partition(|c| c.restart_policy.as_deref() == Some("Always"));
-    let running: u128 = spec.containers.iter().chain(sidecars).filter_map(amount).sum();
-    let overhead = spec.overhead.as_ref().and_then(|overhead| millis(&overhead.get(name)?.0));
-    running.max(init.into_iter().filter_map(amount).max().unwrap_or(0)) + overhead.unwrap_or(0)
-}
-
 #[cfg(test)]
 mod tests {
+    use k8s_openapi::api::core::v1::Pod;
     use serde_json::json;
 
     use super::*;
+    use crate::kubernetes::pod_usage::usage;
 
     #[test]
     fn new_pod_fits_the_quota_only_if_the_old_pod_frees_enough() {

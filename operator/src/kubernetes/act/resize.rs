@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 use super::{Act, ActResult, patch, patch_params};
 use crate::kubernetes::client::request::{MANAGER, timed, verdict};
-use crate::kubernetes::observe::resize::{ContainerSize, is_about_capacity};
+use crate::kubernetes::messages::{MessageCause, has_cause};
+use crate::kubernetes::observe::resize::ContainerSize;
 use crate::kubernetes::render::pod::CONTAINER;
 use crate::platform::ActError;
 
@@ -45,7 +46,7 @@ impl Act<'_> {
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404 | 405 | 422) => {
                 let why = format!("pod {name} cannot be resized in place: {}", status.message);
                 tracing::info!("{why}");
-                let note = if is_about_capacity(&status.message) {
+                let note = if has_cause(&status.message, MessageCause::ResizeTooLarge) {
                     let refusal =
                         RefusedResize { requests: ComputeAmounts::requested(requests, limits), why: status.message };
                     json!({names::ANNOTATION_RESIZE_REFUSED: json!(refusal).to_string()})

@@ -10,6 +10,7 @@ use super::archiver::STARTUP_MS;
 use super::workload::CONTAINER;
 use crate::clock::now_ms;
 use crate::kubernetes::client::request::timed;
+use crate::kubernetes::messages::{MessageCause, exit_cause, has_cause};
 use crate::kubernetes::observe::unplaced;
 use crate::kubernetes::render::follower;
 
@@ -36,7 +37,11 @@ pub(in crate::kubernetes) fn outcome(pod: &Pod) -> Option<Result<BackupOutput, B
     let exit = |state: &Option<ContainerState>| state.as_ref()?.terminated.clone();
     let exit = container(pod).and_then(|found| exit(&found.state).or_else(|| exit(&found.last_state)));
     let result = exit.map(|exit| {
-        BackupOutput::of_exit(exit.exit_code, &exit.reason.unwrap_or_default(), &exit.message.unwrap_or_default())
+        BackupOutput::of_exit(
+            exit.exit_code,
+            exit_cause(&exit.reason.unwrap_or_default()),
+            &exit.message.unwrap_or_default(),
+        )
     });
     match pod.status.as_ref()?.message.as_ref() {
         Some(eviction) if has_failed(pod) && !matches!(result, Some(Ok(_))) => {
@@ -53,7 +58,7 @@ pub(in crate::kubernetes) fn obstacle(pod: &Pod) -> Option<BackupProblem> {
 }
 
 fn not_started(message: &str) -> BackupProblem {
-    let is_secret = message.contains("secret \"") && message.ends_with("not found");
+    let is_secret = has_cause(message, MessageCause::SecretMissing);
     BackupProblem::new(if is_secret { "SecretNotFound" } else { "PodNotStarted" }, message)
 }
 
@@ -71,13 +76,13 @@ pub(super) fn age_ms(pod: &Pod, now_ms: u64) -> u64 {
 
 /// A busy kubelet gives up reading a Secret after a second, and tries again.
 fn is_slow_start(pod: &Pod, problem: &BackupProblem, now_ms: u64) -> bool {
-    problem.message.contains("failed to sync") && age_ms(pod, now_ms) < STARTUP_MS
+    has_cause(&problem.message, MessageCause::KubeletCacheLate) && age_ms(pod, now_ms) < STARTUP_MS
 }
 
 /// The scheduler refuses every new pod with a scratch volume until the volume's claim is ready, which is no fault.
 fn unless_provisioning(pod: &Pod, problem: BackupProblem, now_ms: u64) -> Option<BackupProblem> {
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let awaits_claim = problem.message.to_lowercase().contains("persistentvolumeclaim");
+    let awaits_claim = has_cause(&problem.message, MessageCause::ClaimPending);
     if !awaits_claim || volumes.all(|volume| volume.ephemeral.is_none()) {
         return Some(problem);
     }

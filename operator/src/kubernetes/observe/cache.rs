@@ -237,6 +237,7 @@ fn slim_pod(pod: &mut Pod) {
         node_name: spec.node_name,
         tolerations: spec.tolerations,
         priority: spec.priority,
+        preemption_policy: spec.preemption_policy,
         priority_class_name: spec.priority_class_name,
         init_containers: spec.init_containers.map(|all| all.into_iter().map(image).collect()),
         containers: spec.containers.into_iter().map(image).collect(),

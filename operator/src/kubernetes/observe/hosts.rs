@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use quorate_api::{ConditionStatus, FailureDomainKey, names};
@@ -16,8 +16,8 @@ use serde_json::json;
 use super::nodes::{KEPT, NodeCache};
 use super::resize::{self, ContainerSize};
 use super::{Objects, annotation};
-use crate::kubernetes::act::quota::usage;
 use crate::kubernetes::client::request::{timed, verdict};
+use crate::kubernetes::pod_usage::{member_requests, requests};
 
 /// The maximum age of a node's state when a step may be based on it.
 const FRESH: Duration = Duration::from_secs(2);
@@ -54,7 +54,7 @@ impl HostReader<'_> {
         };
         let volume = match claim.and_then(|claim| claim.spec.as_ref()?.volume_name.as_ref()) {
             // An operator that may not read nodes may not read PersistentVolumes either.
-            Some(_) if node.labels.is_none() => VolumeReach::Unknown,
+            Some(_) if node.labels.is_none() && !node.is_deleted => VolumeReach::Unknown,
             Some(volume) => self.nodes.reach(self.client, volume, name).await,
             None => VolumeReach::OtherNodes,
         };
@@ -69,6 +69,7 @@ impl HostReader<'_> {
         let host = MemberHost {
             node: name.to_owned(),
             volume,
+            is_deleted: node.is_deleted,
             labels: node.labels.clone(),
             taints: node.taints.clone(),
             tolerations: tolerations.filter_map(|one| serde_json::from_value(json!(one)).ok()).collect(),
@@ -107,12 +108,12 @@ impl HostReader<'_> {
         if wanted.fits_in(granted(pod)) || !wanted.fits_in(allocatable) || !knows_priority || self.matches_spec() {
             return Ok(Vec::new());
         }
-        staying_pods(self.client, node, spec.and_then(|spec| spec.priority).unwrap_or(0)).await
+        staying_pods(self.client, node, spec).await
     }
 }
 
-/// Returns the pods on a node that a pod of this priority could not preempt, or what could not be read.
-async fn staying_pods(client: &Client, node: &str, priority: i32) -> Result<Vec<Pod>, String> {
+/// Returns the pods on a node that a pod with this spec could not preempt, or what could not be read.
+async fn staying_pods(client: &Client, node: &str, spec: Option<&PodSpec>) -> Result<Vec<Pod>, String> {
     let params = ListParams::default().fields(&format!("spec.nodeName={node}")).match_any();
     let pods = match timed(Api::<Pod>::all(client.clone()).list(&params)).await {
         Ok(list) => list.items,
@@ -120,9 +121,11 @@ async fn staying_pods(client: &Client, node: &str, priority: i32) -> Result<Vec<
         Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
         Err(error) => return Err(verdict(&format!("the pods on node {node}"), &error).to_string()),
     };
+    let priority = |spec: Option<&PodSpec>| spec.and_then(|spec| spec.priority).unwrap_or(0);
+    let never_preempts = spec.is_some_and(|spec| spec.preemption_policy.as_deref() == Some("Never"));
     let stays = |other: &Pod| {
         other.metadata.deletion_timestamp.is_none()
-            && other.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0) >= priority
+            && (never_preempts || priority(other.spec.as_ref()) >= priority(spec))
     };
     Ok(pods.into_iter().filter(stays).collect())
 }
@@ -138,7 +141,7 @@ pub(crate) async fn capacity_beside_others(
     let Some(node) = old.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) else { return Ok(None) };
     let observed = nodes.node(client, node, Instant::now(), KEPT).await.ok_or_else(|| format!("node {node}"))?;
     let Some(allocatable) = observed.allocatable else { return Ok(None) };
-    let mut others = staying_pods(client, node, new.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)).await?;
+    let mut others = staying_pods(client, node, new.spec.as_ref()).await?;
     others.retain(|other| other.metadata.uid != old.metadata.uid);
     Ok(Some(capacity(allocatable, None, &others)))
 }
@@ -150,15 +153,13 @@ fn granted(pod: Option<&Pod>) -> ComputeAmounts {
 /// Returns the most that the member's container can request. That is never less than it has now.
 fn capacity(allocatable: ComputeAmounts, pod: Option<&Pod>, on_node: &[Pod]) -> ComputeAmounts {
     let own = on_node.iter().find(|other| pod.is_some_and(|pod| pod.metadata.uid == other.metadata.uid));
-    let (own, granted) = (own.map(|own| ContainerSize::desired(own).requested()).unwrap_or_default(), granted(pod));
-    let used = |resource, unit: u128| {
-        u64::try_from(on_node.iter().map(|pod| usage(pod, resource)).sum::<u128>() / unit).unwrap_or(u64::MAX)
+    let own = own.map(member_requests).unwrap_or_default();
+    let requested = Vec::from_iter(on_node.iter().map(requests));
+    let left = |amount: fn(&ComputeAmounts) -> u64| {
+        let used = requested.iter().map(amount).fold(0, u64::saturating_add);
+        amount(&allocatable).saturating_sub(used.saturating_sub(amount(&own))).max(amount(&granted(pod)))
     };
-    let left = |total: u64, used: u64, own: u64| total.saturating_sub(used.saturating_sub(own));
-    ComputeAmounts {
-        cpu_millis: left(allocatable.cpu_millis, used("cpu", 1), own.cpu_millis).max(granted.cpu_millis),
-        memory_bytes: left(allocatable.memory_bytes, used("memory", 1_000), own.memory_bytes).max(granted.memory_bytes),
-    }
+    ComputeAmounts { cpu_millis: left(|of| of.cpu_millis), memory_bytes: left(|of| of.memory_bytes) }
 }
 
 /// Returns the zone of each node that has one.
@@ -212,6 +213,17 @@ mod tests {
         ] {
             let found = capacity_beside_others(&answering(replies), &NodeCache::default(), &pod, &pod).await;
             assert_eq!(found, expected.map_err(str::to_owned));
+        }
+    }
+
+    #[tokio::test]
+    async fn pods_of_lower_priority_give_way_only_to_a_member_that_may_preempt() {
+        let others = json!({"metadata": {}, "items": [{"spec": {"priority": 0, "containers": []}}]});
+        for (policy, expected) in [("PreemptLowerPriority", 0), ("Never", 1)] {
+            let spec =
+                PodSpec { priority: Some(1_000), preemption_policy: Some(policy.to_owned()), ..PodSpec::default() };
+            let staying = staying_pods(&answering(vec![others.clone()]), "n", Some(&spec)).await.unwrap();
+            assert_eq!(staying.len(), expected, "{policy}");
         }
     }
 }

@@ -8,6 +8,7 @@ pub(super) mod cache;
 mod followers;
 pub(super) mod hosts;
 pub(super) mod inventory;
+mod last_exit;
 mod nodes;
 pub(super) mod participants;
 mod pod_events;
@@ -40,6 +41,7 @@ use serde::{Deserialize, Serialize};
 
 use super::client::request::timed;
 use super::drift::managed;
+use super::messages::{MessageCause, has_cause, pod_refusal};
 use super::render::objects::{ADMIN_PORT, LeaderEndpoint};
 use super::render::{network, objects, pod};
 use crate::platform::{LiveObjects, ObservedCluster, PrunableVolume, RenamedRevision, TerminatingPod};
@@ -120,7 +122,9 @@ pub async fn observe(client: &Client, nodes: &NodeCache, intent: &Intent, home: 
     let hosts = HostReader { client, nodes, objects: &objects, live: Some(intent) }.read(&mut unread).await;
     let followers = followers::read(client, &objects.pods, home.is_some()).await;
     let mut seen = read(objects, &hosts::zones(&hosts), identity, home);
-    (seen.observation.hosts, seen.unlabeled) = (hosts, unlabeled);
+    seen.observation.hosts = hosts;
+    seen.observation.derive_node_states();
+    seen.unlabeled = unlabeled;
     seen.observation.followers.pods = followers;
     seen.observation.unread = unread;
     seen
@@ -228,7 +232,7 @@ pub(super) fn read(
         let observed = |p: &core::Pod| Pod { is_restart_asked: is_restart_asked(set, p), ..observed_pod(p, zones) };
         let mut record = member_record(set, pod.map(|p| observed(p)));
         let by_scheduler = || pod.and_then(|p| unplaced(p)?.message.clone());
-        record.refused = refusals.get(uid).cloned().or_else(by_scheduler);
+        record.refused = refusals.get(uid).cloned().or_else(by_scheduler).map(pod_refusal);
         if let Some(ip) = pod.and_then(|p| pod_ip(p)) {
             let admin_mode = record.pod.as_ref().map_or(TlsMode::Disabled, |p| p.tls_modes.admin());
             let scheme = if admin_mode == TlsMode::Disabled { "http" } else { "https" };
@@ -467,7 +471,7 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
         waiting_reason: waiting_reason(pod),
         has_started: member.is_some_and(|c| c.started == Some(true)),
         restarts: member.map_or(0, |c| u32::try_from(c.restart_count).unwrap_or_default()),
-        last_exit: member.and_then(last_exit),
+        last_exit: member.and_then(last_exit::read),
         out_of_reach: None,
         is_restart_asked: false,
         // After a failed resize, the pod matches no template.
@@ -480,6 +484,7 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
         max_cluster_version: spec.and_then(pod::max_cluster_version_in),
         zone: node.as_ref().and_then(|n| zones.get(n).cloned()),
         node,
+        node_state: None,
         scheduled_ms: scheduled_ms(pod),
         created_ms: millis(meta.creation_timestamp.as_ref()),
         tls_modes: tls_modes_of(meta),
@@ -552,16 +557,6 @@ pub(super) fn member_container(pod: &core::Pod) -> Option<&core::ContainerStatus
     pod.status.as_ref()?.container_statuses.iter().flatten().find(|c| c.name == pod::CONTAINER)
 }
 
-/// The reason for the member's last exit.
-fn last_exit(member: &core::ContainerStatus) -> Option<String> {
-    let ended = |state: &Option<core::ContainerState>| state.as_ref()?.terminated.clone();
-    let ended = ended(&member.state).or_else(|| ended(&member.last_state))?;
-    ended.reason.or_else(|| Some(format!("exit code {}", ended.exit_code)))
-}
-
-/// The scheduler's messages for nodes that cannot mount a pod's volume. Kubernetes 1.33 changed the wording.
-const VOLUME_CONFLICT: [&str; 2] = ["volume node affinity conflict", "didn't match PersistentVolume's node affinity"];
-
 pub(super) fn waiting_reason(pod: &core::Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let waiting_of = |c: &core::ContainerStatus| c.state.as_ref()?.waiting.as_ref()?.reason.clone();
@@ -574,8 +569,7 @@ pub(super) fn waiting_reason(pod: &core::Pod) -> Option<String> {
     };
     let placement = || {
         let said = unplaced(pod)?;
-        let is_tied =
-            said.message.as_ref().is_some_and(|message| VOLUME_CONFLICT.iter().any(|words| message.contains(words)));
+        let is_tied = said.message.as_ref().is_some_and(|message| has_cause(message, MessageCause::VolumeElsewhere));
         if is_tied { Some(VOLUME_ELSEWHERE.to_owned()) } else { said.reason.clone() }
     };
     reason.or_else(placement)
@@ -683,7 +677,7 @@ mod tests {
             .expect("a pod");
             let pod = observed_pod(&pod, &BTreeMap::new());
             assert_eq!(pod.image, "quorate:1", "the image must be read from the member container, not from a sidecar");
-            (pod.waiting_reason, pod.last_exit, pod.has_started)
+            (pod.waiting_reason, pod.last_exit.map(|exit| exit.reason), pod.has_started)
         };
         let (none, text) = (serde_json::json!({}), |text: &str| Some(text.to_owned()));
         assert_eq!(read("Running", runs(), none.clone(), none.clone()), (None, None, true));

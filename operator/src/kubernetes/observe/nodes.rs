@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume};
+use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, Taint};
 use kube::{Api, Client};
-use quorate_api::{FailureDomainKey, ResourceAmounts};
-use quorate_plan::host::{ComputeAmounts, TAINT_CORDONED, VolumeReach};
+use quorate_api::{FailureDomainKey, ResourceAmounts, TaintEffect};
+use quorate_plan::host::{ComputeAmounts, NodeTaint, TAINT_CORDONED, VolumeReach};
 
 use super::resize::cpu_and_memory;
 use crate::kubernetes::client::request::timed;
@@ -22,9 +22,10 @@ const VOLUME_KEPT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
 pub(super) struct ObservedNode {
+    pub is_deleted: bool,
     /// `None` if the node does not exist or may not be read.
     pub labels: Option<BTreeMap<String, String>>,
-    pub taints: Vec<(String, String)>,
+    pub taints: Vec<NodeTaint>,
     pub allocatable: Option<ComputeAmounts>,
 }
 
@@ -32,19 +33,13 @@ impl ObservedNode {
     fn of(node: Node) -> ObservedNode {
         let spec = node.spec.unwrap_or_default();
         // The taint of a cordoned node follows the field with a delay.
-        let cordon = (spec.unschedulable == Some(true)).then(|| (TAINT_CORDONED.to_owned(), String::new()));
-        let taints = spec
-            .taints
-            .into_iter()
-            .flatten()
-            .filter(|taint| taint.effect == "NoSchedule" && taint.key != TAINT_CORDONED);
+        let cordon = (spec.unschedulable == Some(true)).then(NodeTaint::cordon);
+        let taints = spec.taints.into_iter().flatten().filter(|taint| taint.key != TAINT_CORDONED);
         let amounts = |list| ComputeAmounts::requested(&cpu_and_memory(Some(&list)), &ResourceAmounts::default());
         ObservedNode {
+            is_deleted: false,
             labels: Some(node.metadata.labels.unwrap_or_default()),
-            taints: cordon
-                .into_iter()
-                .chain(taints.map(|taint| (taint.key, taint.value.unwrap_or_default())))
-                .collect(),
+            taints: cordon.into_iter().chain(taints.filter_map(blocking_taint)).collect(),
             allocatable: node.status.and_then(|status| status.allocatable).map(amounts),
         }
     }
@@ -52,6 +47,13 @@ impl ObservedNode {
     pub fn zone(&self) -> Option<String> {
         self.labels.as_ref()?.get(FailureDomainKey::Zone.as_str()).cloned()
     }
+}
+
+/// Converts a taint if it keeps the scheduler from placing a pod that does not tolerate it.
+fn blocking_taint(taint: Taint) -> Option<NodeTaint> {
+    let blocking = [TaintEffect::NoSchedule, TaintEffect::NoExecute];
+    let effect = blocking.into_iter().find(|effect| effect.as_str() == taint.effect)?;
+    Some(NodeTaint { key: taint.key, value: taint.value.unwrap_or_default(), effect })
 }
 
 /// Nodes and PersistentVolumes by name, each with the time at which it was read.
@@ -81,7 +83,9 @@ impl NodeCache {
         let (at, node) = match timed(Api::<Node>::all(client.clone()).get_opt(name)).await {
             Ok(Some(node)) => (now, ObservedNode::of(node)),
             // A deleted node may return soon, so its entry expires early.
-            Ok(None) => (now.checked_sub(KEPT - ABSENCE_KEPT)?, ObservedNode::default()),
+            Ok(None) => {
+                (now.checked_sub(KEPT - ABSENCE_KEPT)?, ObservedNode { is_deleted: true, ..ObservedNode::default() })
+            }
             // An operator that is restricted to one namespace may not read nodes. Other errors are not cached.
             Err(kube::Error::Api(status)) if status.code == 403 => (now, ObservedNode::default()),
             Err(_) => return known.map(|(_, node)| node),
@@ -170,5 +174,23 @@ mod tests {
             assert_eq!(reach_of(&serde_json::from_value(volume).unwrap(), "n"), expected, "{key}");
         }
         assert_eq!(reach_of(&PersistentVolume::default(), "n"), VolumeReach::OtherNodes);
+    }
+
+    #[test]
+    fn only_the_taints_that_block_new_pods_are_kept() {
+        let taints =
+            ["NoSchedule", "PreferNoSchedule", "NoExecute"].map(|effect| json!({"key": "a", "effect": effect}));
+        let node = ObservedNode::of(serde_json::from_value(json!({"spec": {"taints": taints}})).unwrap());
+        let effects = Vec::from_iter(node.taints.iter().map(|taint| taint.effect));
+        assert_eq!(effects, [TaintEffect::NoSchedule, TaintEffect::NoExecute]);
+    }
+
+    #[tokio::test]
+    async fn only_a_node_that_is_not_found_counts_as_deleted() {
+        use crate::kubernetes::client::scripted::{answering, failure};
+        for (reply, expected) in [(failure(404, "NotFound", "no"), true), (failure(403, "Forbidden", "no"), false)] {
+            let node = NodeCache::default().node(&answering(vec![reply]), "n", Instant::now(), KEPT).await;
+            assert_eq!(node.unwrap().is_deleted, expected);
+        }
     }
 }

@@ -14,6 +14,7 @@ use quorate_plan::ClusterIdentity;
 
 use super::pod_of;
 use crate::kubernetes::client::request::{MANAGER, timed};
+use crate::kubernetes::messages::creation_error;
 
 /// Maximum number of Events read per object. Kubernetes aggregates repeated Events, so this is enough.
 const EVENTS_MAX: u32 = 50;
@@ -73,8 +74,7 @@ fn refusal(set: &StatefulSet, events: &[Event]) -> Option<String> {
     let created = with_reason("SuccessfulCreate").filter_map(last_seen_at).max();
     let dated = with_reason("FailedCreate").filter_map(|event| Some((last_seen_at(event)?, event.message.as_deref()?)));
     let (_, message) = dated.filter(|(at, _)| Some(*at) >= written && Some(*at) > created).max()?;
-    // Strip the prefix, which only names the pod and the StatefulSet.
-    Some(message.split_once("failed error: ").map_or(message, |(_, words)| words).to_owned())
+    Some(creation_error(message).to_owned())
 }
 
 fn last_seen_at(event: &Event) -> Option<Timestamp> {

@@ -95,6 +95,7 @@ impl RememberedRead {
             }
             known.zone = known.node.as_ref().and_then(|node| zones.get(node).cloned());
         }
+        observed.derive_node_states();
         followers::refresh(client, &cached.pods, &mut observed.followers.pods, false).await;
         seen
     }

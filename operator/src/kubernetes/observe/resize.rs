@@ -12,6 +12,7 @@ use quorate_plan::{Resizable, worker_threads_at};
 use serde_json::json;
 
 use super::{annotation, member_container};
+use crate::kubernetes::messages::{MessageCause, has_cause};
 use crate::kubernetes::render::pod::member_in;
 
 /// The CPU and memory of the member's container.
@@ -88,13 +89,9 @@ fn failure(pod: &Pod) -> Option<&PodCondition> {
     conditions(pod).find(is_failure).filter(|_| is_own(pod) && !is_unseen(pod))
 }
 
-/// Whether a message of the kubelet or the API server says that the node is too small or too full.
-pub(crate) fn is_about_capacity(message: &str) -> bool {
-    message.contains("didn't have enough")
-}
-
 fn lacks_capacity(failure: &PodCondition) -> bool {
-    failure.reason.as_deref() == Some("Deferred") || failure.message.as_deref().is_some_and(is_about_capacity)
+    failure.reason.as_deref() == Some("Deferred")
+        || failure.message.as_deref().is_some_and(|message| has_cause(message, MessageCause::ResizeTooLarge))
 }
 
 pub(super) fn has_failed(pod: &Pod) -> bool {

@@ -156,7 +156,11 @@ fn each_kind_of_job_failure_ends_the_current_backup_before_the_next_backup_start
     for (seconds, job, reason) in [
         (1, BackupJob::Absent(problem("Unused")), "JobDeleted"),
         (1, BackupJob::Failed(None), "Interrupted"),
-        (1, BackupJob::Failed(BackupOutput::of_exit(137, "OOMKilled", "").err()), "OutOfMemory"),
+        (
+            1,
+            BackupJob::Failed(BackupOutput::of_exit(137, quorate_plan::ExitCause::OutOfMemory, "").err()),
+            "OutOfMemory",
+        ),
         (1, BackupJob::Succeeded(from_value(json!({"backup": {"revision": 7}})).unwrap()), "VerificationFailed"),
         (DAY, BackupJob::Active(None), "DeadlineExceeded"),
     ] {

@@ -1,7 +1,7 @@
 //! Script commands for edits of a running cluster, and for the causes that keep a member down. The tests use them to
 //! check each condition of a hold from both sides.
 
-use quorate_plan::{Blocked, Decision, Intent, PodPhase, Resizable};
+use quorate_plan::{Blocked, Decision, Intent, Resizable};
 
 use super::{Stage, full};
 
@@ -60,15 +60,6 @@ impl Stage {
                     .for_each(|alarms| (alarms.size_bytes, alarms.quota_bytes) = (size, quota));
             }
             ["resizing", name] => self.get(&full(name))?.pod.as_mut()?.resizable.as_mut()?.is_pending = true,
-            ["node-lost", name, node] => {
-                self.silent(&full(name));
-                let pod = self.get(&full(name))?.pod.as_mut()?;
-                (pod.phase, pod.node) = (PodPhase::Unknown, Some(node.to_owned()));
-            }
-            ["scheduler-says", name, ref words @ ..] => {
-                self.down(&full(name), quorate_plan::VOLUME_ELSEWHERE);
-                self.get(&full(name))?.refused = Some(words.join(" "));
-            }
             ["not-ready", name, ref words @ ..] => {
                 let report = self.report(Some(&full(name)))?;
                 (report.ready, report.not_ready_reason) = (false, words.join(" "));

@@ -1,6 +1,7 @@
 //! Script commands for the nodes of members, for what the spec asks of them, and for what Kubernetes does to objects.
 
-use quorate_plan::host::{AdmittedPod, ComputeAmounts, MemberHost, RefusedResize, VolumeReach};
+use quorate_api::TaintEffect;
+use quorate_plan::host::{AdmittedPod, ComputeAmounts, MemberHost, NodeTaint, RefusedResize, VolumeReach};
 use quorate_plan::{DriftedObject, Intent, admission_objection};
 
 use super::{Stage, full, value};
@@ -43,9 +44,12 @@ impl Stage {
                     self.observed.hosts.insert(record.name.clone(), host);
                 }
             }
-            ["taint", name, key] => {
-                self.observed.hosts.get_mut(&full(name))?.taints.push((key.to_owned(), String::new()))
+            ["taint", name, key, ref effect @ ..] => {
+                let effect = if effect == ["NoExecute"] { TaintEffect::NoExecute } else { TaintEffect::NoSchedule };
+                let taint = NodeTaint { key: key.to_owned(), value: String::new(), effect };
+                self.observed.hosts.get_mut(&full(name))?.taints.push(taint);
             }
+            ["node-deleted", name] => self.observed.hosts.get_mut(&full(name))?.is_deleted = true,
             ["resize-refused", name, ref why @ ..] => {
                 let requests = ComputeAmounts::requested(&self.spec.resources.requests, &self.spec.resources.limits);
                 self.observed.hosts.get_mut(&full(name))?.refused_resize =
@@ -69,6 +73,7 @@ impl Stage {
             }
             _ => return None,
         }
+        self.observed.derive_node_states();
         Some(())
     }
 }

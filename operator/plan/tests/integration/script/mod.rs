@@ -8,6 +8,7 @@
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
 mod edits;
+mod faults;
 mod hosts;
 mod recovery;
 mod replica;
@@ -257,17 +258,8 @@ impl Stage {
             ["violation", ref words @ ..] => self.report(None)?.consistency_violation = words.join(" "),
             ["disk-low", name] => self.report(Some(&full(name)))?.disk_low = true,
             ["rot", name, parts] => self.report(Some(&full(name)))?.rot_open = parts.parse().ok()?,
-            ["slow", name, seconds] => {
-                let (description, for_ms) =
-                    ("its log writes take 400 ms".to_owned(), seconds.parse::<u64>().ok()? * 1_000);
-                self.report(Some(&full(name)))?.slow = Some(quorate_plan::SlowReport { description, for_ms });
-            }
             ["node", name, node] => self.get(&full(name))?.pod.as_mut()?.node = Some(node.to_owned()),
             ["ending", name] => self.ending(&full(name))?,
-            ["refused", name, ref words @ ..] => {
-                let record = self.get(&full(name))?;
-                (record.pod, record.refused) = (None, Some(words.join(" ")));
-            }
             ["volume-grows", name, mebibytes] => {
                 let volume = self.observed.volumes.iter_mut().find(|v| v.record == full(name))?;
                 volume.capacity_bytes = Some(mebibytes.parse::<u64>().ok()? << 20);
@@ -314,10 +306,6 @@ impl Stage {
                 self.report(Some(&full(name)))?.idle_ms = seconds.parse::<u64>().ok()? * 1_000;
             }
             ["never-started", name] => self.get(&full(name))?.pod.as_mut()?.has_started = false,
-            ["last-exit", name, reason, restarts] => {
-                let pod = self.get(&full(name))?.pod.as_mut()?;
-                (pod.last_exit, pod.restarts) = (Some(reason.to_owned()), restarts.parse().ok()?);
-            }
             ["rollout-restart", name] => self.get(&full(name))?.pod.as_mut()?.is_restart_asked = true,
             ["no-pod", name] => self.get(&full(name))?.pod = None,
             ["stopped", name] => self.get(&full(name))?.running = Running::Stopped,
@@ -352,6 +340,7 @@ impl Stage {
                 .or_else(|| self.change_versions(words))
                 .or_else(|| self.change_edits(words))
                 .or_else(|| self.change_hosts(words))
+                .or_else(|| self.add_fault(words))
                 .or_else(|| self.change_data(words))
                 .or_else(|| self.change_recovery(words))
                 .or_else(|| self.change_replica(words))?,
@@ -442,6 +431,7 @@ impl Stage {
             has_started: true,
             restarts: 0,
             last_exit: None,
+            node_state: None,
             out_of_reach: None,
             is_restart_asked: false,
             finalizer: None,
@@ -549,6 +539,7 @@ impl Stage {
             activated: true,
             ready: !is_learner,
             not_ready_reason: String::new(),
+            unresolved_peer_url: None,
             fault: String::new(),
             disk_low: false,
             rot_open: 0,

@@ -153,7 +153,7 @@ impl Stage {
                 request.spec.approve.clone_from(&request.status.as_ref()?.plan_hash);
             }
             ["fetched", code, output] => {
-                let outcome = BackupOutput::of_exit(code.parse().ok()?, "", output);
+                let outcome = BackupOutput::of_exit(code.parse().ok()?, quorate_plan::ExitCause::Other, output);
                 self.inventory().tasks.last_mut()?.state = VolumeTaskState::Fetched(outcome.map(Box::new));
             }
             ["task", source, ref rest @ ..] => {

@@ -349,7 +349,10 @@ impl World {
                 }
                 Some(_) => {}
                 None if record.running == Running::Started && record.deletion == Deletion::No && refuses => {
-                    record.refused = Some("no PriorityClass of that name".to_owned());
+                    record.refused = Some(quorate_plan::PodRefusal {
+                        message: "no PriorityClass of that name".to_owned(),
+                        causes: Vec::new(),
+                    });
                 }
                 None if record.running == Running::Started && record.deletion == Deletion::No => {
                     record.refused = None;
@@ -363,6 +366,7 @@ impl World {
                         has_started: false,
                         restarts: 0,
                         last_exit: None,
+                        node_state: None,
                         out_of_reach: None,
                         is_restart_asked: false,
                         finalizer: None,
@@ -665,6 +669,7 @@ impl World {
                 && role != Role::Removed
                 && self.is_caught_up(id),
             not_ready_reason: String::new(),
+            unresolved_peer_url: None,
             fault: fault.to_owned(),
             disk_low: false,
             rot_open: 0,

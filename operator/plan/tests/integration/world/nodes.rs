@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_plan::host::{ComputeAmounts, MemberHost, TAINT_CORDONED, VolumeReach};
+use quorate_plan::host::{ComputeAmounts, MemberHost, NodeTaint, VolumeReach};
 use quorate_plan::{Termination, VOLUME_ELSEWHERE, ValidatedCluster};
 
 use super::World;
@@ -23,7 +23,7 @@ impl World {
         let host = |node: &String| MemberHost {
             node: node.clone(),
             volume: VolumeReach::OneNode,
-            taints: Vec::from_iter(self.cordoned.contains(node).then(|| (TAINT_CORDONED.to_owned(), String::new()))),
+            taints: Vec::from_iter(self.cordoned.contains(node).then(NodeTaint::cordon)),
             capacity: Some(ALLOCATABLE),
             ..MemberHost::default()
         };
