@@ -177,6 +177,20 @@ pub trait Observer {
 /// Changes the objects, volumes and processes of a platform. Raft membership changes are instead sent directly to the
 /// members.
 pub trait Executor {
+    /// Checks with dry runs that the platform would admit what replaces the object that the step deletes. This may take
+    /// many seconds, so it is separate from [`Executor::act`].
+    ///
+    /// # Errors
+    /// Fails if the step must not be taken.
+    fn check_admission(
+        &self,
+        _intent: &Intent,
+        _step: &ObjectStep,
+        _seen: &ObservedCluster,
+    ) -> impl Future<Output = Result<(), ActError>> + Send {
+        std::future::ready(Ok(()))
+    }
+
     /// Carries out one step.
     ///
     /// # Errors

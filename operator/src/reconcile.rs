@@ -2,10 +2,13 @@
 //!
 //! A pass behaves the same regardless of what triggered it. It takes at most one step, and builds the status from the
 //! same observation that the plan was based on.
+//!
+//! Dry runs can take many seconds, in which a member may fail. Before a step that stops a member or deletes a pod or
+//! volume, the pass therefore asks the members again after the last dry run, and plans again.
 
 use quorate_api::{ConsistentClusterStatus, names};
 use quorate_plan::events::EventInput;
-use quorate_plan::{Decision, Intent, Plan, StatusInput, Step};
+use quorate_plan::{Decision, Intent, Plan, StatusInput, Step, StepName};
 use tracing::Instrument;
 
 use crate::clock;
@@ -76,17 +79,16 @@ async fn in_span<W: Observer + Executor + Sync>(
     // Query the members after reading the objects, so that no member's report is older than the objects that describe
     // that member.
     members.ask(&mut seen).await;
-    let intent = &intent.judged(&seen.observation);
-    platform.add_drift(intent, &mut seen).await;
-    let plan = planned(intent, &seen);
+    platform.add_drift(&intent.judged(&seen.observation), &mut seen).await;
+    let mut plan = planned(intent, &seen);
     if let Some(operation) = plan.report.operation {
         tracing::Span::current().record("operation", operation.as_str());
     }
-    let acted = match &plan.next {
-        Decision::Act(step) => act(platform, members, intent, step, &seen).await,
+    let acted = match plan.next.clone() {
+        Decision::Act(step) => confirm_and_act(platform, members, intent, step, &mut seen, &mut plan).await,
         Decision::Steady | Decision::Wait(_) | Decision::Blocked(_) => Acted::Nothing,
     };
-    with_status(intent, (seen, plan, acted), previous)
+    with_status(&intent.judged(&seen.observation), (seen, plan, acted), previous)
 }
 
 pub(crate) fn planned(intent: &Intent, seen: &ObservedCluster) -> Plan {
@@ -111,38 +113,78 @@ pub(crate) fn with_status(
     pass
 }
 
-async fn act<W: Observer + Executor + Sync>(
-    platform: &W,
+/// Whether the step stops a member, or deletes a pod or volume.
+fn needs_fresh_reports(step: &Step) -> bool {
+    matches!(step.name(), StepName::StopMember | StepName::RestartMember | StepName::DeletePod | StepName::DeleteVolume)
+}
+
+/// Takes the step if its dry runs succeed and the planner still wants it. If the members are asked again, `seen` and
+/// `plan` are replaced with the newer results.
+async fn confirm_and_act(
+    executor: &impl Executor,
     members: &MemberClients,
     intent: &Intent,
-    step: &Step,
-    seen: &ObservedCluster,
+    step: Step,
+    seen: &mut ObservedCluster,
+    plan: &mut Plan,
 ) -> Acted {
-    let outcome = match step {
-        Step::Member(step) => match members::request_of(step, |record| platform.urls(intent, record)) {
-            Ok(call) => members.call(call, seen).await,
-            Err(error) => Err(error),
-        },
-        Step::Object(step) => platform.act(intent, step, seen).await,
+    let judged = &intent.judged(&seen.observation);
+    let admission = match &step {
+        Step::Object(step) => executor.check_admission(judged, step, seen).await,
+        Step::Member(_) => Ok(()),
     };
-    let is_refused = platform.note(intent, step, &outcome);
+    if admission.is_ok() && needs_fresh_reports(&step) {
+        members.ask(seen).await;
+        *plan = planned(intent, seen);
+        if !matches!(&plan.next, Decision::Act(wanted) if *wanted == step) {
+            // Nothing has refused the step, so it must not count toward its backoff.
+            return logged(step, Err(ActError::Conflict("the members' reports have changed".to_owned())));
+        }
+    }
+    let outcome = match admission {
+        Ok(()) => act(executor, members, judged, &step, seen).await,
+        Err(error) => Err(error),
+    };
+    let is_refused = executor.note(judged, &step, &outcome);
     let outcome = match outcome {
         Err(conflict @ ActError::Conflict(_)) if is_refused => Err(ActError::Failed(conflict.to_string())),
         other => other,
     };
-    let (name, member) = (step.name(), step.member().unwrap_or_default());
+    logged(step, outcome)
+}
+
+async fn act(
+    executor: &impl Executor,
+    members: &MemberClients,
+    intent: &Intent,
+    step: &Step,
+    seen: &ObservedCluster,
+) -> Result<(), ActError> {
+    match step {
+        Step::Member(step) => {
+            let call = members::request_of(step, |record| executor.urls(intent, record))?;
+            members.call(call, seen).await
+        }
+        Step::Object(step) => executor.act(intent, step, seen).await,
+    }
+}
+
+/// Logs the outcome of a step, and returns both.
+fn logged(step: Step, outcome: Result<(), ActError>) -> Acted {
+    let name = step.name();
+    let member = step.member().unwrap_or_default();
     match outcome {
         Ok(()) => {
             tracing::info!(step = %name, member, "done");
-            Acted::Done(step.clone())
+            Acted::Done(step)
         }
         Err(error @ ActError::Conflict(_)) => {
             tracing::debug!(step = %name, member, "not taken, observing again: {error}");
-            Acted::Refused(step.clone(), error)
+            Acted::Refused(step, error)
         }
         Err(error @ (ActError::Failed(_) | ActError::FailedAt(..) | ActError::NotExpandable(_))) => {
             tracing::warn!(step = %name, member, "failed: {error}");
-            Acted::Refused(step.clone(), error)
+            Acted::Refused(step, error)
         }
     }
 }

@@ -29,6 +29,8 @@ mod pod_usage;
 mod queue;
 pub mod render;
 mod status;
+#[cfg(test)]
+mod tests;
 mod users;
 
 use std::collections::{BTreeMap, HashMap};
@@ -48,7 +50,7 @@ use crate::args::RunArgs;
 use crate::backoff::StepBackoff;
 use crate::members::{AdminCredentials, MemberClients};
 use crate::metrics::Metrics;
-use crate::platform::{ActError, AdminTls, Executor, MemberUrls, ObservedCluster, Observer};
+use crate::platform::{ActError, AdminTls, Executor, MemberUrls, ObservedCluster, Observer, StepPart};
 use crate::serve;
 use certificates::{CertificateController, Lifetimes};
 use client::{config, request, throttle};
@@ -149,9 +151,7 @@ impl KubernetesPlatform {
         let failed_part = self.backoff().failed_part(uid, step);
         let outcome = match step {
             _ if !has_failed => return true,
-            Step::Object(step) => {
-                self.take(&dry_running(self.client.clone()), intent, step, seen, failed_part.as_ref()).await
-            }
+            Step::Object(step) => self.dry_run(intent, step, seen, failed_part.as_ref()).await,
             Step::Member(_) => Ok(()),
         };
         let is_refused =
@@ -162,6 +162,20 @@ impl KubernetesPlatform {
             self.backoff().make_due(uid, step);
         }
         is_refused
+    }
+
+    /// Tries a step without changing anything. If its last attempt failed at one part, only that part is tried.
+    async fn dry_run(
+        &self,
+        intent: &Intent,
+        step: &ObjectStep,
+        seen: &ObservedCluster,
+        failed_part: Option<&StepPart>,
+    ) -> Result<(), ActError> {
+        if failed_part.is_none() {
+            self.check_next_pod(intent, step, seen).await?;
+        }
+        self.take(&dry_running(self.client.clone()), intent, step, seen, failed_part).await
     }
 
     /// Maintains the NetworkPolicies that admit the follower pod to its cluster, and to a source in the same namespace.
@@ -214,6 +228,15 @@ impl ObservedCluster {
 }
 
 impl Executor for KubernetesPlatform {
+    async fn check_admission(
+        &self,
+        intent: &Intent,
+        step: &ObjectStep,
+        seen: &ObservedCluster,
+    ) -> Result<(), ActError> {
+        self.check_next_pod(intent, step, seen).await
+    }
+
     async fn act(&self, intent: &Intent, step: &ObjectStep, seen: &ObservedCluster) -> Result<(), ActError> {
         self.take(&self.client, intent, step, seen, None).await
     }

@@ -387,7 +387,11 @@ fn refusal(status: &Status) -> ActError {
 }
 
 /// Converts a status response into a member report. Returns `None` if a different member answered at this address.
-fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: String) -> Option<MemberReport> {
+pub(crate) fn member_report(
+    answer: wire::StatusResponse,
+    record: &MemberRecord,
+    pod_uid: String,
+) -> Option<MemberReport> {
     if answer.name != record.name {
         tracing::debug!(member = record.name, answered = answer.name, "another member answers at this address");
         return None;

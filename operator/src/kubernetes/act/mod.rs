@@ -119,6 +119,19 @@ impl KubernetesPlatform {
         }
     }
 
+    /// Fails if the step restarts a running member whose next pod would not be admitted. An admission rule or a quota
+    /// may have been added since the current pod was created.
+    pub(super) async fn check_next_pod(&self, intent: &Intent, step: &ObjectStep, seen: &ObservedCluster) -> ActResult {
+        let identity = intent.identity();
+        let act = Act { client: &self.client, nodes: &self.nodes, intent, identity, seen, failed_part: None };
+        match step {
+            ObjectStep::RestartMember { record, .. } if act.runs(record) => {
+                act.check_restart(&act.live_record(&act.api(), record).await?).await
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn eviction_refused(&self, pod_uid: &str) -> u32 {
         let mut refused = self.refused.lock().expect("the lock is not poisoned");
         // Limit the size of the map, because entries for deleted pods are never removed otherwise.
@@ -534,11 +547,6 @@ impl Act<'_> {
         evict: Eviction,
         refused: impl FnOnce(&str) -> u32,
     ) -> ActResult {
-        if self.runs(record) && self.failed_part != Some(&StepPart::Eviction) {
-            // Check that the new pod would be admitted, because an admission rule or a quota may have been added since
-            // the current pod was created.
-            self.check_restart(&self.live_record(&self.api(), record).await?).await?;
-        }
         match evict {
             Eviction::Delete => self.delete_pod(record, pod_uid).await,
             Eviction::Evict => {
