@@ -92,7 +92,8 @@ fn pod_differences(requirements: &Requirements<'_>) -> Vec<String> {
     let (cluster, mut by_difference) = (requirements.cluster, BTreeMap::<String, Vec<String>>::new());
     for record in requirements.view.records.values() {
         let Some((known, pod)) = record.pod.as_ref().zip(requirements.live_pod(record)) else { continue };
-        let deviations = (known.template_hash == cluster.template_hash()).then(|| pods::deviations(cluster, pod));
+        let deviations =
+            (known.template_hash == cluster.template_hash()).then(|| pods::deviations(cluster, pod, &record.name));
         for difference in pods::storage_defect(pod, &record.name).into_iter().chain(deviations.into_iter().flatten()) {
             by_difference.entry(difference).or_default().push(pod.name_any());
         }

@@ -285,6 +285,57 @@ async fn a_running_pod_is_reported_only_if_its_difference_matters() {
     }
 }
 
+/// Observes a pod of an earlier revision whose container was changed by `edit`. Returns what is reported, and whether
+/// the pod would be labeled as rolled out.
+async fn judge_container(edit: impl FnOnce(&mut Value)) -> (String, bool) {
+    let cluster = cluster();
+    let mut all = rendered(&cluster);
+    all[0]["status"] = json!({"replicas": 1, "updateRevision": "newer"});
+    edit(&mut all[1]["spec"]["containers"][0]);
+    let seen = observed(&cluster, &all, |_| ()).await;
+    (seen.observation.drift.lasting.concat(), !seen.renamed.is_empty())
+}
+
+fn arguments(container: &mut Value) -> &mut Vec<Value> {
+    container["args"].as_array_mut().unwrap()
+}
+
+#[tokio::test]
+async fn a_pod_with_an_edited_command_line_is_reported_and_not_relabeled() {
+    let reported = |what: &str| (format!("pod {MEMBER}-0: {what}"), false);
+    let differs = |flags: &str| reported(&format!("its arguments differ from the spec in {flags}"));
+    let added = judge_container(|member| arguments(member).push(json!("--client-tls-mode=disabled"))).await;
+    assert_eq!(added, differs("--client-tls-mode"));
+    let spaced = judge_container(|member| arguments(member).extend([json!("--auth-token"), json!("secret")])).await;
+    assert_eq!(spaced, differs("--auth-token, a value"));
+    assert_eq!(judge_container(|member| drop(arguments(member).remove(1))).await, differs("--data-dir"));
+    let replaced = judge_container(|member| member["command"] = json!(["sleep", "1d"])).await;
+    assert_eq!(replaced, reported("it does not run quorate-node"));
+}
+
+#[tokio::test]
+async fn seeds_earlier_peers_and_wrapped_commands_are_no_edits() {
+    let intact = (String::new(), true);
+    for start in [StartAs::Seed, StartAs::Member] {
+        let others = &["orders-k4m2p".to_owned()];
+        let facts =
+            RecordFacts { name: MEMBER, start: Some(start), template_hash: "", is_voter: true, others, succeeds: None };
+        let spec = crate::kubernetes::render::pod::pod_spec(&cluster(), facts);
+        assert_eq!(judge_container(|member| *member = json!(spec.containers[0])).await, intact, "{start:?}");
+    }
+    for command in [
+        json!(["/linkerd-await", "--shutdown", "--", "/usr/local/bin/quorate-node"]),
+        json!(["sh", "-c", ". /vault/env && exec quorate-node \"$@\"", "--"]),
+    ] {
+        assert_eq!(judge_container(|member| member["command"] = command.clone()).await, intact, "{command}");
+    }
+    let moved = judge_container(|member| {
+        member["command"] = json!(["/vault/vault-env"]);
+        arguments(member).insert(0, json!("quorate-node"));
+    });
+    assert_eq!(moved.await, intact);
+}
+
 #[tokio::test]
 async fn the_template_is_left_alone_while_kubernetes_would_roll_it_out() {
     let webhook = |set: &mut Value| set["spec"]["updateStrategy"]["type"] = json!("RollingUpdate");

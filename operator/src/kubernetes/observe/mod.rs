@@ -42,6 +42,7 @@ use serde::{Deserialize, Serialize};
 use super::client::request::timed;
 use super::drift::managed;
 use super::messages::{MessageCause, has_cause, pod_refusal};
+use super::drift::pods::command_change;
 use super::render::objects::{ADMIN_PORT, LeaderEndpoint};
 use super::render::{network, objects, pod};
 use crate::platform::{LiveObjects, ObservedCluster, PrunableVolume, RenamedRevision, TerminatingPod};
@@ -532,7 +533,9 @@ fn renamed(set: &StatefulSet, record: &MemberRecord, pod: &core::Pod) -> Option<
     let revision = status.update_revision.as_ref()?;
     let known = record.pod.as_ref().filter(|known| known.termination == Termination::No && !known.is_restart_asked)?;
     let is_other = pod.metadata.labels.as_ref()?.get(LABEL_REVISION) != Some(revision);
-    (is_other && known.template_hash == record.template_hash).then(|| RenamedRevision {
+    let template = set.spec.as_ref()?.template.spec.as_ref();
+    let is_edited = template.is_some_and(|template| command_change(template, pod).is_some());
+    (is_other && !is_edited && known.template_hash == record.template_hash).then(|| RenamedRevision {
         pod: pod.metadata.name.clone().unwrap_or_default(),
         uid: known.uid.clone(),
         revision: revision.clone(),

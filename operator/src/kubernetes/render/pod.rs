@@ -36,6 +36,7 @@ const PROBE_SECONDS: i32 = 3;
 const READINESS_PATH: &str = "/readyz?exclude=not_slow";
 
 pub const CONTAINER: &str = "member";
+pub(crate) const PROGRAM: &str = "quorate-node";
 /// Makes kubectl choose the member's container if others are injected.
 const ANNOTATION_DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 
@@ -260,7 +261,7 @@ fn container(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Container {
         image_pull_policy: Some(
             cluster.image_pull_policy.as_ref().map_or_else(|| "IfNotPresent".to_owned(), as_written),
         ),
-        command: Some(vec!["quorate-node".to_owned()]),
+        command: Some(vec![PROGRAM.to_owned()]),
         args: Some(arguments(cluster, facts)),
         env: Some(environment(cluster)),
         ports: Some(ports.into_iter().chain(metrics).collect()),
