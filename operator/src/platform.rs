@@ -163,13 +163,19 @@ pub enum StepPart {
 pub trait Observer {
     fn observe(&self, intent: &Intent) -> impl Future<Output = ObservedCluster> + Send;
 
+    /// Whether the objects are read in this pass. No step is taken on objects that are remembered from an earlier one.
+    fn is_live(&self) -> bool {
+        true
+    }
+
     /// Adds the credentials for querying members, once the intent is known.
     fn add_credentials(&self, _intent: &Intent, _seen: &mut ObservedCluster) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 
-    /// Adds how the objects differ from the spec, once the members have reported and the edit has been judged.
-    fn add_drift(&self, _intent: &Intent, _seen: &mut ObservedCluster) -> impl Future<Output = ()> + Send {
+    /// Adds what dry runs show: which objects can be restored, or which steps are still refused. The members have
+    /// reported, and the edit has been judged.
+    fn add_dry_runs(&self, _intent: &Intent, _seen: &mut ObservedCluster) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 }

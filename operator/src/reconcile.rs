@@ -8,7 +8,7 @@
 
 use quorate_api::{ConsistentClusterStatus, names};
 use quorate_plan::events::EventInput;
-use quorate_plan::{Decision, Intent, Plan, StatusInput, Step, StepName};
+use quorate_plan::{Decision, Intent, Observation, Plan, StatusInput, Step, StepName};
 use tracing::Instrument;
 
 use crate::clock;
@@ -55,52 +55,43 @@ impl PassResult {
     }
 }
 
-/// Runs one pass over a platform.
-pub async fn pass<W: Observer + Executor + Sync>(
-    platform: &W,
+/// Runs one pass. It takes a step only if the observer is live.
+pub async fn pass(
+    observer: &impl Observer,
+    executor: &impl Executor,
     members: &MemberClients,
     intent: &Intent,
     previous: Option<&ConsistentClusterStatus>,
 ) -> PassResult {
     let identity = intent.identity();
     let span = tracing::info_span!("reconcile", cluster = %format!("{}/{}", identity.namespace, identity.name), operation = tracing::field::Empty);
-    in_span(platform, members, intent, previous).instrument(span).await
+    in_span(observer, executor, members, intent, previous).instrument(span).await
 }
 
-async fn in_span<W: Observer + Executor + Sync>(
-    platform: &W,
+async fn in_span(
+    observer: &impl Observer,
+    executor: &impl Executor,
     members: &MemberClients,
     intent: &Intent,
     previous: Option<&ConsistentClusterStatus>,
 ) -> PassResult {
-    let mut seen = platform.observe(intent).await;
+    let mut seen = observer.observe(intent).await;
     let intent = &intent.with_defaults(&seen.observation);
-    platform.add_credentials(intent, &mut seen).await;
+    observer.add_credentials(intent, &mut seen).await;
     // Query the members after reading the objects, so that no member's report is older than the objects that describe
     // that member.
     members.ask(&mut seen).await;
-    platform.add_drift(&intent.judged(&seen.observation), &mut seen).await;
+    observer.add_dry_runs(&intent.judged(&seen.observation), &mut seen).await;
     let mut plan = planned(intent, &seen);
     if let Some(operation) = plan.report.operation {
         tracing::Span::current().record("operation", operation.as_str());
     }
     let acted = match plan.next.clone() {
-        Decision::Act(step) => confirm_and_act(platform, members, intent, step, &mut seen, &mut plan).await,
+        Decision::Act(step) if !observer.is_live() => last_outcome(step, &seen.observation),
+        Decision::Act(step) => confirm_and_act(executor, members, intent, step, &mut seen, &mut plan).await,
         Decision::Steady | Decision::Wait(_) | Decision::Blocked(_) => Acted::Nothing,
     };
-    with_status(&intent.judged(&seen.observation), (seen, plan, acted), previous)
-}
-
-pub(crate) fn planned(intent: &Intent, seen: &ObservedCluster) -> Plan {
-    let seed = names::seed(&intent.identity().uid);
-    quorate_plan::plan(intent, &seen.observation, clock::now_ms(), seed)
-}
-
-pub(crate) fn with_status(
-    intent: &Intent,
-    (seen, plan, acted): (ObservedCluster, Plan, Acted),
-    previous: Option<&ConsistentClusterStatus>,
-) -> PassResult {
+    let intent = &intent.judged(&seen.observation);
     let mut pass = PassResult { seen, plan, status: ConsistentClusterStatus::default(), acted };
     pass.status = quorate_plan::status(StatusInput {
         intent,
@@ -111,6 +102,17 @@ pub(crate) fn with_status(
         failure: pass.failure().as_deref(),
     });
     pass
+}
+
+pub(crate) fn planned(intent: &Intent, seen: &ObservedCluster) -> Plan {
+    let seed = names::seed(&intent.identity().uid);
+    quorate_plan::plan(intent, &seen.observation, clock::now_ms(), seed)
+}
+
+/// Returns the failure of a step that waits for its retry, or `Acted::Nothing` if the step is due.
+fn last_outcome(step: Step, observed: &Observation) -> Acted {
+    let failed = observed.deferred.iter().find(|failed| failed.step == step.without_versions());
+    failed.map_or(Acted::Nothing, |failed| Acted::Refused(step, ActError::Failed(failed.why.clone())))
 }
 
 /// Whether the step stops a member, or deletes a pod or volume.

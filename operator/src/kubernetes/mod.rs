@@ -97,7 +97,7 @@ impl Observer for KubernetesPlatform {
         self.add_known_facts(intent, seen);
     }
 
-    async fn add_drift(&self, intent: &Intent, seen: &mut ObservedCluster) {
+    async fn add_dry_runs(&self, intent: &Intent, seen: &mut ObservedCluster) {
         if let Intent::Run(cluster) = intent
             && seen.observation.unread.is_empty()
         {

@@ -20,6 +20,7 @@ struct StoppingCluster {
     /// The member that reports before the dry runs, and no longer after them.
     failing_member: Option<&'static str>,
     refuses_admission: bool,
+    is_cached: bool,
     stopped: Mutex<Vec<String>>,
 }
 
@@ -29,7 +30,7 @@ impl StoppingCluster {
             "metadata": {"name": "orders", "namespace": "shop", "uid": "2f1c"},
             "spec": {"replicas": 0, "image": "quorate:1", "podDisruptionBudget": "Disabled"},
         });
-        pass(self, &MemberClients::default(), &Intent::of(&from_value(resource).unwrap()), None).await
+        pass(self, self, &MemberClients::default(), &Intent::of(&from_value(resource).unwrap()), None).await
     }
 }
 
@@ -63,7 +64,11 @@ impl Observer for StoppingCluster {
         ready(seen)
     }
 
-    fn add_drift(&self, _: &Intent, seen: &mut ObservedCluster) -> impl Future<Output = ()> + Send {
+    fn is_live(&self) -> bool {
+        !self.is_cached
+    }
+
+    fn add_dry_runs(&self, _: &Intent, seen: &mut ObservedCluster) -> impl Future<Output = ()> + Send {
         let observed = &mut seen.observation;
         for record in observed.records.iter().filter(|record| self.failing_member == Some(record.name.as_str())) {
             let role = quorate_plan::Role::Follower.as_str().to_owned();
@@ -122,4 +127,10 @@ async fn a_failed_admission_check_fails_the_step() {
     let cluster = StoppingCluster { refuses_admission: true, ..StoppingCluster::default() };
     assert_eq!(cluster.run_pass().await.failure().as_deref(), Some("StopMember: denied"));
     assert!(cluster.stopped.lock().unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_cached_pass_takes_no_step() {
+    let result = StoppingCluster { is_cached: true, ..StoppingCluster::default() }.run_pass().await;
+    assert!(matches!((&result.plan.next, &result.acted), (Decision::Act(_), Acted::Nothing)), "{:?}", result.acted);
 }

@@ -142,7 +142,8 @@ impl LocalRun {
     async fn pass(&mut self, intent: &Intent) -> Result<Duration> {
         self.platform.reconcile_processes(intent);
         let started = Instant::now();
-        let mut pass = reconcile::pass(&self.platform, &self.members, intent, self.status.as_ref()).await;
+        let mut pass =
+            reconcile::pass(&self.platform, &self.platform, &self.members, intent, self.status.as_ref()).await;
         pass.status.conditions.iter_mut().for_each(|c| c.message = words::of_processes(&c.message));
         self.metrics.observe(intent, &pass, started.elapsed());
         self.platform.reconcile_processes(intent);

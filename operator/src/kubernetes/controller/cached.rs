@@ -1,16 +1,17 @@
-//! A pass that keeps the status current without a live read. It takes no step, and gives up as soon as one is due.
+//! The observer of passes that keep the status current without a live read, and the conditions under which it suffices.
 
 use std::time::Instant;
 
 use quorate_api::ConsistentCluster;
-use quorate_plan::{Decision, DeferredStep, Intent, Plan, Step};
+use quorate_plan::{Decision, Intent};
 
 use super::Context;
 use super::pace::ReadPace;
+use crate::kubernetes::KubernetesPlatform;
 use crate::kubernetes::observe::Objects;
 use crate::kubernetes::observe::remembered::RememberedRead;
 use crate::kubernetes::status::is_published;
-use crate::platform::{ActError, ObservedCluster};
+use crate::platform::{ObservedCluster, Observer};
 use crate::reconcile::{self, Acted, PassResult};
 
 /// What the last passes have left for the next one.
@@ -25,8 +26,46 @@ pub(super) struct CachedState {
     pub awaits_node: Option<String>,
 }
 
+/// Observes a cluster from its last live read and the watch cache.
+struct CachedObserver<'a> {
+    platform: &'a KubernetesPlatform,
+    read: &'a RememberedRead,
+    cached: &'a Objects,
+    /// Whether failed steps are tried again as dry runs.
+    is_recheck: bool,
+}
+
+impl Observer for CachedObserver<'_> {
+    async fn observe(&self, _: &Intent) -> ObservedCluster {
+        self.read.current(&self.platform.client, self.cached).await
+    }
+
+    fn is_live(&self) -> bool {
+        false
+    }
+
+    fn add_credentials(&self, intent: &Intent, seen: &mut ObservedCluster) -> impl Future<Output = ()> + Send {
+        self.platform.add_known_facts(intent, seen);
+        std::future::ready(())
+    }
+
+    /// In a recheck, tries each failed step that the planner still wants. It stays postponed only if it fails again.
+    async fn add_dry_runs(&self, intent: &Intent, seen: &mut ObservedCluster) {
+        if !self.is_recheck {
+            return;
+        }
+        let mut untried = std::mem::take(&mut seen.observation.deferred);
+        while let Decision::Act(step) = reconcile::planned(intent, seen).next
+            && let Some(index) = untried.iter().position(|failed| failed.step == step.without_versions())
+            && self.platform.is_still_refused(intent, &step, seen, &untried[index].why).await
+        {
+            seen.observation.deferred.push(untried.remove(index));
+        }
+    }
+}
+
 impl Context {
-    /// Returns `None` if the cluster must be read live.
+    /// Runs a pass with the cached observer. Returns `None` if the cluster must be read live.
     pub(super) async fn cached_pass(
         &self,
         cluster: &ConsistentCluster,
@@ -34,67 +73,44 @@ impl Context {
         state: &mut CachedState,
         pace: &mut ReadPace,
     ) -> Option<PassResult> {
-        let (platform, intent, now) = (&self.platform, Intent::of(cluster), Instant::now());
+        let now = Instant::now();
         if cluster.metadata.resource_version != state.resource_version || pace.is_live_read_due(now) {
             return None;
         }
+        let platform = &self.platform;
+        let intent = Intent::of(cluster);
         let is_recheck = pace.begin_recheck(now);
-        let (readers, awaited) = ((&platform.client, &platform.nodes), state.awaits_node.as_deref());
-        // A watch that fails reports no change either.
-        let is_watched = platform.cache.failure_count() == state.watch_failures;
-        if is_recheck && !(is_watched && state.read.recheck(readers, &intent, cached, awaited).await) {
+        if is_recheck {
+            // A watch that fails reports no change either.
+            let is_watched = platform.cache.failure_count() == state.watch_failures;
+            let readers = (&platform.client, &platform.nodes);
+            if !(is_watched && state.read.recheck(readers, &intent, cached, state.awaits_node.as_deref()).await) {
+                return None;
+            }
+            if self.recheck(&intent, &state.read.current(&platform.client, cached).await).await {
+                pace.note_change(now);
+                return None;
+            }
+        }
+        let observer = CachedObserver { platform, read: &state.read, cached, is_recheck };
+        let pass = reconcile::pass(&observer, platform, &self.members, &intent, cluster.status.as_ref()).await;
+        // The next phase of a rotation may have waited for the members to use other certificates.
+        let is_rotating = pass.seen.observation.tls.as_ref().is_some_and(|report| report.waits.is_some());
+        if is_rotating && !state.read.has_same_certificates(&pass.seen) {
+            platform.certificates.note_in_use(intent.identity(), &pass.seen);
             return None;
         }
-        let mut seen = state.read.current(&platform.client, cached).await;
-        let intent = intent.with_defaults(&seen.observation);
-        if is_recheck && self.recheck(&intent, &seen).await {
-            pace.note_change(now);
-            return None;
-        }
-        platform.add_known_facts(&intent, &mut seen);
-        let certificates = std::mem::take(&mut seen.tls);
-        self.members.ask(&mut seen).await;
-        // The next phase of a rotation may have waited for this.
-        if seen.tls != certificates && seen.observation.tls.as_ref().is_some_and(|report| report.waits.is_some()) {
-            platform.certificates.note_in_use(intent.identity(), &seen);
-            return None;
-        }
-        let intent = intent.judged(&seen.observation);
-        let (plan, acted) = self.plan_without_step(&intent, &mut seen, is_recheck).await?;
-        let pass = reconcile::with_status(&intent, (seen, plan, acted), cluster.status.as_ref());
-        (!pace.should_publish(is_published(&platform.cache, &intent, &pass), now)).then_some(pass)
+        let is_step_due = matches!((&pass.plan.next, &pass.acted), (Decision::Act(_), Acted::Nothing));
+        (!is_step_due && !pace.should_publish(is_published(&platform.cache, &intent, &pass), now)).then_some(pass)
     }
 
+    /// Reads the Secrets again, and retries refused pods. Returns whether anything has changed.
     async fn recheck(&self, intent: &Intent, seen: &ObservedCluster) -> bool {
+        let intent = &intent.with_defaults(&seen.observation);
         let uid = &intent.identity().uid;
         let mut retried = self.note(uid, |known| known.retried_pods.clone());
         let has_changed = self.platform.recheck(intent, &seen.observation, &mut retried).await;
         self.note(uid, |known| known.retried_pods = retried);
         has_changed
-    }
-
-    /// Returns `None` if a step is due that is not known to fail. A recheck tries each failed step that the planner
-    /// still wants as a dry run.
-    async fn plan_without_step(
-        &self,
-        intent: &Intent,
-        seen: &mut ObservedCluster,
-        is_recheck: bool,
-    ) -> Option<(Plan, Acted)> {
-        let untried = if is_recheck { std::mem::take(&mut seen.observation.deferred) } else { Vec::new() };
-        let find =
-            |all: &[DeferredStep], step: &Step| all.iter().find(|one| one.step == step.without_versions()).cloned();
-        loop {
-            let plan = reconcile::planned(intent, seen);
-            let Decision::Act(step) = plan.next.clone() else { return Some((plan, Acted::Nothing)) };
-            if let Some(failed) = find(&seen.observation.deferred, &step) {
-                return Some((plan, Acted::Refused(step, ActError::Failed(failed.why))));
-            }
-            let failed = find(&untried, &step)?;
-            if !self.platform.is_still_refused(intent, &step, seen, &failed.why).await {
-                return None;
-            }
-            seen.observation.deferred.push(failed);
-        }
     }
 }

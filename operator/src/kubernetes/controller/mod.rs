@@ -177,7 +177,8 @@ async fn live_pass(
         return Ok(Action::requeue(STEPPED_BACK));
     }
     let uid = &intent.identity().uid;
-    let pass = reconcile::pass(&context.platform, &context.members, &intent, cluster.status.as_ref()).await;
+    let platform = &context.platform;
+    let pass = reconcile::pass(platform, platform, &context.members, &intent, cluster.status.as_ref()).await;
     context.share(&cluster, &intent, &pass, started);
     let resource_version = match context.publisher.publish_pass(&cluster, &intent, &pass).await {
         Ok(version) => version,

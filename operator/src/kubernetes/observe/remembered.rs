@@ -40,7 +40,11 @@ impl WatchedVersions {
         }));
         parts.extend(cached.pods.iter().map(|pod| {
             let is_passing = pod.labels().contains_key(names::LABEL_TASK) || pod.metadata.deletion_timestamp.is_some();
-            if is_passing { version(&pod.metadata) } else { json!([edits(&pod.metadata), pod.spec, placement(pod)]) }
+            if is_passing {
+                version(&pod.metadata)
+            } else {
+                json!([edits(&pod.metadata), pod.spec, status_without_containers(pod)])
+            }
         }));
         parts.extend(cached.services.iter().map(|service| version(&service.metadata)));
         parts.extend(cached.claims.iter().map(|claim| version(&claim.metadata)));
@@ -58,8 +62,8 @@ impl WatchedVersions {
     }
 }
 
-/// The status of a pod without the state of its containers.
-fn placement(pod: &core::Pod) -> Option<Value> {
+/// Returns the status of a pod without the state of its containers.
+fn status_without_containers(pod: &core::Pod) -> Option<Value> {
     let status = pod.status.as_ref()?;
     let conditions = status.conditions.iter().flatten().filter(|found| !READINESS.contains(&found.type_.as_str()));
     let conditions = Vec::from_iter(conditions.map(|c| (&c.type_, &c.status, &c.reason, &c.message)));
@@ -80,6 +84,11 @@ impl RememberedRead {
         (observed.reports, observed.findings, observed.broken_links) = (Vec::new(), Vec::new(), Vec::new());
         (observed.probe, observed.authentication, seen.live) = (None, None, LiveObjects::default());
         RememberedRead { seen, versions }
+    }
+
+    /// Whether the members report the certificates that they used at the live read.
+    pub fn has_same_certificates(&self, seen: &ObservedCluster) -> bool {
+        self.seen.tls == seen.tls
     }
 
     /// Returns the observation with the present state of the containers, and without the members' reports.
