@@ -12,7 +12,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use quorate_plan::{Intent, MemberId, ObjectStep, Observation, Step};
+use quorate_plan::{DriftedObject, Intent, MemberId, ObjectStep, Observation, Step};
 use quorate_proto::admin::v1::TlsPlane;
 
 use crate::members::AdminCredentials;
@@ -29,18 +29,13 @@ pub struct ObservedCluster {
     pub tls: BTreeMap<String, Vec<TlsPlane>>,
     /// Terminating pods that still receive client traffic.
     pub ending: Vec<TerminatingPod>,
-    /// Volumes that have the label by which GitOps tools select objects to prune. Such tools would mistake these
-    /// volumes for their own and delete them.
-    pub prunable: Vec<PrunableVolume>,
     /// Pods that match their template, but that Kubernetes considers out of date.
     pub renamed: Vec<RenamedRevision>,
-    /// The objects that have lost their labels. The observation already treats them as labeled.
-    pub unlabeled: Vec<RestoredLabels>,
     /// The leader Service exists and is owned by the cluster.
     pub has_leader_service: bool,
     pub live: LiveObjects,
-    /// The repair of each object in `observation.drift.restorable`.
-    pub repairs: BTreeMap<String, ObjectRepair>,
+    /// The repair of each mislabeled or restorable object in `observation.drift`.
+    pub repairs: BTreeMap<DriftedObject, ObjectRepair>,
 }
 
 /// The objects as they were read, until they have been compared with the spec.
@@ -74,29 +69,6 @@ pub struct RenamedRevision {
     pub pod: String,
     pub uid: String,
     pub revision: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PrunableVolume {
-    pub name: String,
-    pub uid: String,
-}
-
-/// The metadata that one version of an object must get back.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RestoredLabels {
-    pub kind: LabeledKind,
-    pub name: String,
-    pub resource_version: String,
-    pub labels: BTreeMap<String, String>,
-    pub annotations: BTreeMap<String, String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LabeledKind {
-    StatefulSet,
-    Pod,
-    Claim,
 }
 
 /// How to reach an admin port by TLS.

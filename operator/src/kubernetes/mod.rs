@@ -10,6 +10,7 @@
 //! | `drift` | compares objects with the spec |
 //! | `act` | executes one step, with its preconditions |
 //! | `status` | writes the status, Events and Service endpoints |
+//! | `metadata` | writes the labels and annotations that record the state of pods and claims |
 //! | `controller` | schedules passes and elects the active operator |
 //! | `queue` | limits concurrent reconciliations, and starts them in order |
 //! | [`certificates`], `users`, `backups` | the controllers of certificates, users and backups |
@@ -24,6 +25,7 @@ pub mod client;
 mod controller;
 mod drift;
 mod messages;
+mod metadata;
 pub mod observe;
 mod pod_usage;
 mod queue;
@@ -98,6 +100,7 @@ impl Observer for KubernetesPlatform {
     }
 
     async fn add_dry_runs(&self, intent: &Intent, seen: &mut ObservedCluster) {
+        drift::check_label_repairs(&self.client, seen).await;
         if let Intent::Run(cluster) = intent
             && seen.observation.unread.is_empty()
         {

@@ -1,11 +1,13 @@
-//! Publishes the result of a pass: the status, Events, and the endpoints of the leader's and the members' Services.
+//! Publishes the result of a pass: the status, Events, and the endpoints of the leader Service.
+//!
+//! The endpoints are not written by a step. They follow the status in the same pass, whichever step that pass takes.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
@@ -15,18 +17,16 @@ use quorate_api::{
     names, status_differs, units,
 };
 use quorate_plan::events::{self, EventDraft, EventSeverity};
-use quorate_plan::recovery::{ClaimProvenance, FoundClaim};
 use quorate_plan::{ClusterIdentity, Intent, Presence};
 use serde_json::json;
 
-use super::act::{labels, patch_params};
-use super::client::request::{MANAGER, timed, verdict};
+use super::client::request::{MANAGER, timed};
+use super::metadata;
 use super::observe::cache::Cache;
-use super::observe::{LABEL_REVISION, leader_endpoint};
+use super::observe::leader_endpoint;
 use super::render::objects;
 use super::render::objects::{LABEL_SLICE_MANAGED_BY, LeaderEndpoint, SLICE_MANAGED_BY};
 use crate::clock;
-use crate::platform::{ActError, PrunableVolume, RenamedRevision, TerminatingPod};
 use crate::reconcile::PassResult;
 
 /// The maximum size of an Event's note. The API server rejects an Event with a longer note.
@@ -93,62 +93,9 @@ impl Publisher {
         if !orphans && let Err(error) = self.point_to_leader(identity, pass).await {
             tracing::warn!(cluster = identity.name, "the leader Service was not updated: {error}");
         }
-        if !is_left_alone(cluster, intent) {
-            for pod in &pass.seen.ending {
-                self.detach_from_service(identity, pod).await;
-            }
-        }
-        // Labels are restored even while the cluster is paused or being deleted, because an adoption finds volumes by
-        // them.
-        for lost in &pass.seen.unlabeled {
-            match labels::restore(self.client.clone(), &identity.namespace, lost).await {
-                Ok(()) => tracing::info!(object = lost.name, "restored the labels that the object had lost"),
-                Err(error) => tracing::warn!(object = lost.name, "cannot restore the labels: {error}"),
-            }
-        }
-        // Remove the label that would make GitOps tools prune the volumes. This is done even while the cluster is
-        // paused, because it disrupts nothing and may save a member's data.
-        for volume in &pass.seen.prunable {
-            self.keep_from_pruning(identity, volume).await;
-        }
-        for renamed in &pass.seen.renamed {
-            self.count_as_rolled_out(identity, renamed).await;
-        }
-        self.mark_original_claims(identity, pass).await;
-        self.update_claims(identity, pass).await;
+        metadata::publish(&self.client, cluster, intent, pass).await;
         let version = self.write_status(cluster, identity, pass).await?;
         self.write_recoveries(identity, pass).await.map(|()| version)
-    }
-
-    /// Annotates each PersistentVolumeClaim with its own UID. A copy of the claim has a different UID, so a later
-    /// adoption can distinguish original claims from copies.
-    async fn mark_original_claims(&self, identity: &ClusterIdentity, pass: &PassResult) {
-        let observed = &pass.seen.observation;
-        let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &identity.namespace);
-        for FoundClaim { volume, provenance, .. } in observed.inventory.iter().flat_map(|inventory| &inventory.claims) {
-            let is_used =
-                observed.records.iter().any(|record| record.uid == volume.record_uid && record.member_id.is_some());
-            if !is_used || *provenance != ClaimProvenance::Unknown {
-                continue;
-            }
-            let mark =
-                json!({"metadata": {"uid": volume.uid, "annotations": {names::ANNOTATION_CLAIM_UID: volume.uid}}});
-            if let Err(error) = timed(api.patch(&volume.name, &patch_params(MANAGER), &Patch::Merge(&mark))).await {
-                tracing::warn!(volume = volume.name, "cannot annotate the claim: {error}");
-            }
-        }
-    }
-
-    /// Records the image, the hold and the defaults on the claims, for a resource that adopts them later.
-    async fn update_claims(&self, identity: &ClusterIdentity, pass: &PassResult) {
-        let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &identity.namespace);
-        for (volume, annotations) in &pass.plan.report.claim_updates {
-            let annotations = objects::claim_annotations_patch(annotations);
-            let update = json!({"metadata": {"uid": volume.uid, "annotations": annotations}});
-            if let Err(error) = timed(api.patch(&volume.name, &patch_params(MANAGER), &Patch::Merge(&update))).await {
-                tracing::warn!(volume = volume.name, "cannot record the member's image on the claim: {error}");
-            }
-        }
     }
 
     async fn write_recoveries(&self, identity: &ClusterIdentity, pass: &PassResult) -> Result<(), kube::Error> {
@@ -231,48 +178,6 @@ impl Publisher {
         Ok(())
     }
 
-    /// Removes a terminating pod from its member's Service. The Service includes unready pods so that members can find
-    /// each other at startup, and would therefore keep the pod's address for a while after the pod has stopped. A
-    /// client that connects to such an address waits for up to twenty seconds, whereas a Service without endpoints
-    /// refuses the connection immediately. Established connections are not affected.
-    async fn detach_from_service(&self, identity: &ClusterIdentity, pod: &TerminatingPod) {
-        let api = Api::<Pod>::namespaced(self.client.clone(), &identity.namespace);
-        let unlabel = json!({"metadata": {"uid": pod.uid, "labels": {names::LABEL_INCARNATION: null}}});
-        if let Err(error) = timed(api.patch(&pod.name, &patch_params(MANAGER), &Patch::Merge(&unlabel))).await
-            && let ActError::Failed(why) = verdict("the pod", &error)
-        {
-            tracing::warn!(pod = pod.name, "cannot remove a terminating pod from its member's Service: {why}");
-        }
-    }
-
-    /// Removes the instance label from a volume. Volumes have no owner, so Argo CD and similar tools would treat a
-    /// labeled volume as a leftover and delete it.
-    async fn keep_from_pruning(&self, identity: &ClusterIdentity, volume: &PrunableVolume) {
-        let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &identity.namespace);
-        let unlabel = json!({"metadata": {"uid": volume.uid, "labels": {names::LABEL_INSTANCE: null}}});
-        if let Err(error) = timed(api.patch(&volume.name, &patch_params(MANAGER), &Patch::Merge(&unlabel))).await
-            && let ActError::Failed(why) = verdict("the volume", &error)
-        {
-            let label = names::LABEL_INSTANCE;
-            tracing::warn!(volume = volume.name, "tools that prune by {label} may delete it: {why}; remove the label");
-        }
-    }
-
-    /// Sets the pod's revision label to the StatefulSet's newest revision. Otherwise, a widely used Prometheus alert
-    /// would report indefinitely that the StatefulSet is not rolled out.
-    async fn count_as_rolled_out(&self, identity: &ClusterIdentity, renamed: &RenamedRevision) {
-        let api = Api::<Pod>::namespaced(self.client.clone(), &identity.namespace);
-        let label = json!({"metadata": {"uid": renamed.uid, "labels": {LABEL_REVISION: renamed.revision}}});
-        if let Err(error) = timed(api.patch(&renamed.pod, &patch_params(MANAGER), &Patch::Merge(&label))).await
-            && let ActError::Failed(why) = verdict("the pod", &error)
-        {
-            tracing::warn!(
-                pod = renamed.pod,
-                "cannot update the pod's revision label, so its StatefulSet appears not to be rolled out: {why}"
-            );
-        }
-    }
-
     async fn endpoint(&self, identity: &ClusterIdentity, record: &str) -> Result<Option<LeaderEndpoint>, kube::Error> {
         let name = names::pod(record);
         let pod = timed(Api::<Pod>::namespaced(self.client.clone(), &identity.namespace).get_opt(&name)).await?;
@@ -323,11 +228,6 @@ impl Publisher {
     fn with_state<T>(&self, uid: &str, update: impl FnOnce(&mut PublishState) -> T) -> T {
         update(self.states.lock().expect("the lock is not poisoned").entry(uid.to_owned()).or_default())
     }
-}
-
-/// Whether the cluster is paused or being deleted.
-fn is_left_alone(cluster: &ConsistentCluster, intent: &Intent) -> bool {
-    cluster.spec.paused || matches!(intent, Intent::Delete(_))
 }
 
 fn leader_serves(status: &ConsistentClusterStatus) -> ConditionStatus {

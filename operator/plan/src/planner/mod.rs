@@ -19,7 +19,7 @@ use crate::concerns::bootstrap::{bootstrap, seal_and_activate};
 use crate::concerns::budget::budget;
 use crate::concerns::capacity::resume_outgoing;
 use crate::concerns::delete::{plan_deletion, plan_finalizer_removal};
-use crate::concerns::drift::restore_drift;
+use crate::concerns::drift::{restore_drift, with_labels_first};
 use crate::concerns::endpoints::assign_endpoints;
 use crate::concerns::growth::{grow, needs_voter};
 use crate::concerns::manual_requests::{fence_asked, report_fenced, restart_asked, transfer_asked};
@@ -59,8 +59,8 @@ use preview::{preview, restart_warning};
 /// `quorate_api::names::seed(uid)`, and determines the names of new members. Two planners with the same observation
 /// therefore choose the same name, so the second attempt to create the member fails with a conflict.
 pub fn plan(intent: &Intent, observed: &Observation, now_ms: u64, seed: u64) -> Plan {
-    match intent {
-        _ if observed.objects.namespace_ends => plan_finalizer_removal(observed),
+    let plan = match intent {
+        _ if observed.objects.namespace_ends => return plan_finalizer_removal(observed),
         Intent::Delete(policy) => plan_deletion(policy, observed, now_ms),
         Intent::Refused(refused) => {
             let next = Decision::Blocked(Blocked::InvalidSpec { problems: refused.problems.clone() });
@@ -68,7 +68,8 @@ pub fn plan(intent: &Intent, observed: &Observation, now_ms: u64, seed: u64) -> 
             Plan { next, upcoming: Vec::new(), report: Report { claim_updates, ..Report::default() } }
         }
         Intent::Run(cluster) => plan_run(cluster, observed, now_ms, seed),
-    }
+    };
+    with_labels_first(plan, observed)
 }
 
 fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, seed: u64) -> Plan {

@@ -21,7 +21,7 @@ pub(super) fn drifted(facts: &StatusFacts<'_>) -> Option<ConditionText> {
                 ObjectStep::RestoreObject(_) | ObjectStep::ApplyObjects { .. } | ObjectStep::Recovery(_)
             ))
         );
-    let pending = drift.restorable.iter().filter(|_| !is_being_restored);
+    let pending = drift.mislabeled.iter().chain(&drift.restorable).filter(|_| !is_being_restored);
     let mut all: Vec<String> = pending
         .map(|drifted| format!("{} differs from the spec in {}", drifted.object, drifted.fields.join(", ")))
         .collect();

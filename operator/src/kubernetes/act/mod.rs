@@ -6,7 +6,6 @@
 
 pub(super) mod admission;
 pub(super) mod dry_run;
-pub(super) mod labels;
 pub(super) mod orphans;
 mod quota;
 mod recovery;
@@ -25,8 +24,8 @@ use quorate_api::{ConsistentCluster, names};
 use quorate_plan::host::KEPT_RESOURCES;
 use quorate_plan::replica::FollowerTemplate;
 use quorate_plan::{
-    ClusterId, ClusterIdentity, ConfigId, Deletion, Eviction, Intent, MemberId, ObjectStep, RecordFor, RecordRef,
-    RetireReason, StartAs, ValidatedCluster, VolumeRef,
+    ClusterId, ClusterIdentity, ConfigId, Deletion, DriftedObject, Eviction, Intent, MemberId, ObjectStep, RecordFor,
+    RecordRef, RetireReason, StartAs, ValidatedCluster, VolumeRef,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -70,7 +69,7 @@ impl KubernetesPlatform {
             }
             ObjectStep::ApplyObjects { hash, policy, .. } => act.apply_objects(hash, policy.as_deref()).await,
             ObjectStep::SetEndpoints { members } => act.set_endpoints(members).await,
-            ObjectStep::RestoreObject(drifted) => act.restore(&drifted.object).await,
+            ObjectStep::RestoreObject(drifted) => act.restore(drifted).await,
             ObjectStep::ResizeMember { record, pod_uid, template_hash } => {
                 act.resize(record, pod_uid, template_hash).await
             }
@@ -186,9 +185,10 @@ impl Act<'_> {
         work.await.map_err(|error| error.at(part))
     }
 
-    async fn restore(&self, object: &str) -> ActResult {
+    async fn restore(&self, drifted: &DriftedObject) -> ActResult {
+        let object = &drifted.object;
         let repair =
-            self.seen.repairs.get(object).ok_or_else(|| ActError::Conflict(format!("{object} was not read")))?;
+            self.seen.repairs.get(drifted).ok_or_else(|| ActError::Conflict(format!("{object} was not read")))?;
         drift::write(self.client, repair).await.map(drop).map_err(|error| verdict(object, &error))
     }
 

@@ -212,10 +212,7 @@ async fn live_pass(
 fn is_at_rest(PassResult { seen, plan, .. }: &PassResult) -> bool {
     let certificates = seen.observation.tls.as_ref().is_none_or(|tls| tls.fault.is_none() && tls.waits.is_none());
     // A postponed step has its own delay.
-    matches!(plan.next, Decision::Steady | Decision::Wait(Waiting::StepRefused { .. }))
-        && certificates
-        && seen.unlabeled.is_empty()
-        && seen.prunable.is_empty()
+    matches!(plan.next, Decision::Steady | Decision::Wait(Waiting::StepRefused { .. })) && certificates
 }
 
 fn awaits_node(pass: &PassResult) -> Option<String> {

@@ -16,14 +16,14 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch};
 use kube::{Api, Client, ResourceExt};
 use quorate_plan::view::ClusterView;
-use quorate_plan::{DriftedObject, ObservedDrift, ValidatedCluster};
+use quorate_plan::{DriftedObject, ValidatedCluster};
 use serde_json::{Value, json};
 
 use super::act::{patch_params, post_params};
 use super::client::dry_run::dry_running;
 use super::client::request::timed;
 use crate::platform::{ObjectRepair, ObservedCluster};
-use fields::{TEMPLATE, is_within, merge_patch};
+use fields::{RequiredFields, TEMPLATE, is_within, merge_patch};
 use required::{CheckedObject, Requirements};
 
 /// Kubernetes refuses to change these fields, by kind.
@@ -39,7 +39,8 @@ const IMMUTABLE: [(&str, &str); 5] = [
 pub(super) async fn compare(client: &Client, cluster: &ValidatedCluster, seen: &mut ObservedCluster) {
     let (live, client) = (std::mem::take(&mut seen.live), dry_running(client.clone()));
     let requirements = Requirements { cluster, view: ClusterView::new(&seen.observation), live: &live };
-    let mut drift = ObservedDrift { restorable: Vec::new(), lasting: pod_differences(&requirements) };
+    let mut drift = seen.observation.drift.clone();
+    drift.lasting.extend(pod_differences(&requirements));
     for CheckedObject { live, required } in requirements.all() {
         let unmet = required.unmet_by(&live);
         let object = format!("{} {}", text(&live["kind"]), text(&live["metadata"]["name"]));
@@ -57,17 +58,38 @@ pub(super) async fn compare(client: &Client, cluster: &ValidatedCluster, seen: &
             }
         }
         // What a webhook does to the template is judged on the pod.
-        let lasting =
-            shown(unmet.difference(&restorable).filter(|field| !is_within(field, "spec.template"))).join(", ");
-        drift.lasting.extend((!lasting.is_empty()).then(|| {
-            format!("{object} differs from the spec in {lasting}, which is immutable or set by a webhook or a policy")
-        }));
+        let lasting = shown(unmet.difference(&restorable).filter(|field| !is_within(field, "spec.template")));
+        drift.lasting.extend((!lasting.is_empty()).then(|| lasting_difference(&object, &lasting)));
         if !restorable.is_empty() {
-            drift.restorable.push(DriftedObject { object: object.clone(), fields: shown(restorable.iter()) });
-            seen.repairs.insert(object, repair);
+            let drifted = DriftedObject { object, fields: shown(restorable.iter()) };
+            drift.restorable.push(drifted.clone());
+            seen.repairs.insert(drifted, repair);
         }
     }
     seen.observation.drift = drift;
+}
+
+/// Tries each repair of labels as a dry run. One that would have no effect is reported instead of being planned.
+pub(super) async fn check_label_repairs(client: &Client, seen: &mut ObservedCluster) {
+    let client = dry_running(client.clone());
+    let drift = &mut seen.observation.drift;
+    for drifted in std::mem::take(&mut drift.mislabeled) {
+        let repair = &seen.repairs[&drifted];
+        let change = RequiredFields { values: merge_patch(&repair.old, &repair.new), exact: &[] };
+        match write(&client, repair).await {
+            Ok(admitted) if change.unmet_by(&admitted) == change.unmet_by(&repair.old) => {
+                drift.lasting.push(lasting_difference(&drifted.object, &drifted.fields));
+            }
+            _ => drift.mislabeled.push(drifted),
+        }
+    }
+}
+
+fn lasting_difference(object: &str, fields: &[String]) -> String {
+    format!(
+        "{object} differs from the spec in {}, which is immutable or set by a webhook or a policy",
+        fields.join(", ")
+    )
 }
 
 fn text(value: &Value) -> &str {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::{Method, Request, Response};
 use kube::client::Body;
 use quorate_api::{ConsistentCluster, names};
-use quorate_plan::{Intent, Observation, StartAs};
+use quorate_plan::{Intent, Observation, ObservedDrift, StartAs};
 use serde::de::DeserializeOwned;
 
 use super::*;
@@ -256,7 +256,7 @@ async fn a_field_that_a_webhook_owns_is_reported_and_not_written() {
     let cluster = cluster();
     let mut all = rendered(&cluster);
     all.iter_mut().for_each(webhook);
-    let ObservedDrift { restorable, lasting } = observed(&cluster, &all, webhook).await.observation.drift;
+    let ObservedDrift { restorable, lasting, .. } = observed(&cluster, &all, webhook).await.observation.drift;
     assert_eq!(restorable, []);
     assert!(matches!(&lasting[..], [only] if only.contains("spec.unhealthyPodEvictionPolicy")), "{lasting:?}");
     all[0]["spec"]["replicas"] = json!(3);
@@ -344,6 +344,24 @@ async fn the_template_is_left_alone_while_kubernetes_would_roll_it_out() {
     webhook(&mut all[0]);
     all[0]["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]["httpGet"]["path"] = json!("/readyz");
     assert!(observed(&cluster, &all, webhook).await.repairs.is_empty());
+}
+
+#[tokio::test]
+async fn a_label_that_a_webhook_adds_again_is_reported_instead_of_removed() {
+    let add_label: fn(&mut Value) = |claim| claim["metadata"]["labels"][names::LABEL_INSTANCE] = json!("orders");
+    for (webhook, planned_and_reported) in [(add_label, (0, 1)), (|_: &mut Value| (), (1, 0))] {
+        let new = rendered(&cluster()).remove(2);
+        let mut old = new.clone();
+        add_label(&mut old);
+        let client = api_server(vec![old.clone()], webhook);
+        let drifted = DriftedObject { object: "a claim".to_owned(), fields: Vec::new() };
+        let mut seen = ObservedCluster::default();
+        seen.observation.drift.mislabeled.push(drifted.clone());
+        seen.repairs.insert(drifted, ObjectRepair { old, new });
+        check_label_repairs(&client, &mut seen).await;
+        let drift = seen.observation.drift;
+        assert_eq!((drift.mislabeled.len(), drift.lasting.len()), planned_and_reported);
+    }
 }
 
 #[tokio::test]

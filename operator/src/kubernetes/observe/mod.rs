@@ -45,7 +45,7 @@ use super::messages::{MessageCause, has_cause, pod_refusal};
 use super::drift::pods::command_change;
 use super::render::objects::{ADMIN_PORT, LeaderEndpoint};
 use super::render::{network, objects, pod};
-use crate::platform::{LiveObjects, ObservedCluster, PrunableVolume, RenamedRevision, TerminatingPod};
+use crate::platform::{LiveObjects, ObservedCluster, RenamedRevision, TerminatingPod};
 use hosts::HostReader;
 pub use nodes::NodeCache;
 
@@ -110,7 +110,7 @@ pub async fn observe(client: &Client, nodes: &NodeCache, intent: &Intent, home: 
     let identity = intent.identity();
     let (mut unread, mut unread_shared) = (Vec::new(), Vec::new());
     let mut objects = live(client, identity, &mut unread, &mut unread_shared).await;
-    let unlabeled = if unread.is_empty() && unread_shared.is_empty() {
+    let label_repairs = if unread.is_empty() && unread_shared.is_empty() {
         unlabeled::find(client, identity, &mut objects).await.unwrap_or_else(|e| unreadable(&mut unread, RECORDS, &e))
     } else {
         Vec::new()
@@ -125,7 +125,8 @@ pub async fn observe(client: &Client, nodes: &NodeCache, intent: &Intent, home: 
     let mut seen = read(objects, &hosts::zones(&hosts), identity, home);
     seen.observation.hosts = hosts;
     seen.observation.derive_node_states();
-    seen.unlabeled = unlabeled;
+    seen.observation.drift.mislabeled = label_repairs.iter().map(|(object, _)| object.clone()).collect();
+    seen.repairs.extend(label_repairs);
     seen.observation.followers.pods = followers;
     seen.observation.unread = unread;
     seen
@@ -251,7 +252,6 @@ pub(super) fn read(
         .as_ref()
         .filter(|p| is_listed(&p.metadata, identity))
         .and_then(|p| annotation(&p.metadata, names::ANNOTATION_OBJECTS_HASH).map(str::to_owned));
-    seen.prunable = claims.iter().filter_map(|c| prunable(&c.metadata)).collect();
     seen.observation.volumes =
         claims.iter().filter(|c| is_of_incarnation(&c.metadata, identity)).filter_map(|c| volume(c)).collect();
     seen.live = LiveObjects { sets, pods, claims, services, budget, policy };
@@ -599,13 +599,6 @@ fn bracketed(ip: &str) -> String {
     if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() }
 }
 
-/// Returns the claim if it has the instance label, which GitOps tools use to select objects for pruning. Earlier
-/// operator releases set that label on claims. A claim has no owner reference that would protect it from pruning.
-fn prunable(meta: &ObjectMeta) -> Option<PrunableVolume> {
-    meta.labels.as_ref()?.get(names::LABEL_INSTANCE)?;
-    Some(PrunableVolume { name: meta.name.clone()?, uid: meta.uid.clone()? })
-}
-
 pub(super) fn volume(claim: &PersistentVolumeClaim) -> Option<Volume> {
     let meta = &claim.metadata;
     let size = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage");
@@ -807,21 +800,6 @@ mod tests {
             None,
             "an unready pod must not be detached; its node may be unreachable"
         );
-    }
-
-    #[test]
-    fn only_claims_with_the_instance_label_are_prunable() {
-        let wanted = quorate_api::ConsistentCluster::new("orders", quorate_api::ConsistentClusterSpec::default());
-        let Intent::Run(wanted) = Intent::of(&wanted) else { panic!("the default spec is valid") };
-        let mut claim = objects::claim(&wanted, "orders-x", "s1");
-        claim.metadata.uid = Some("v1".to_owned());
-        let prunable = |claim: &PersistentVolumeClaim| {
-            let objects = Objects { claims: vec![Arc::new(claim.clone())], ..Objects::default() };
-            super::read(objects, &BTreeMap::new(), &wanted.identity, None).prunable
-        };
-        assert_eq!(prunable(&claim), []);
-        claim.metadata.labels.get_or_insert_default().insert(names::LABEL_INSTANCE.to_owned(), "orders".to_owned());
-        assert_eq!(prunable(&claim), [PrunableVolume { name: "orders-x-data".to_owned(), uid: "v1".to_owned() }]);
     }
 
     #[test]

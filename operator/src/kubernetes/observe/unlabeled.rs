@@ -1,4 +1,5 @@
-//! Finds the objects of a cluster that have lost the labels by which the operator lists them.
+//! Finds the objects of a cluster whose labels are wrong, above all those that have lost the labels by which the
+//! operator lists them, and prepares their repair.
 //!
 //! An object counts as missing only if a read by name does not find it. An object that is found is observed with its
 //! labels restored. The pod template of a member's StatefulSet has the right values, also for an earlier incarnation.
@@ -14,21 +15,25 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::ListParams;
 use kube::{Api, Client, Resource, ResourceExt};
 use quorate_api::names::{self, LABEL_CLUSTER, LABEL_CLUSTER_UID, LABEL_INCARNATION, LABEL_MANAGED_BY, LABEL_MEMBER};
-use quorate_plan::ClusterIdentity;
+use quorate_plan::{ClusterIdentity, DriftedObject};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use super::{Objects, is_controlled_by, is_of_incarnation};
 use crate::kubernetes::client::request::timed;
-use crate::platform::{LabeledKind, RestoredLabels};
+use crate::platform::ObjectRepair;
 
 const IDENTIFYING: [&str; 5] = [LABEL_CLUSTER, LABEL_CLUSTER_UID, LABEL_INCARNATION, LABEL_MANAGED_BY, LABEL_MEMBER];
 
-/// Adds the unlabeled objects to `objects`, and returns the labels that must be written.
+type LabelRepair = (DriftedObject, ObjectRepair);
+
+/// Adds the unlabeled objects to `objects`, corrects the labels there, and returns the repairs that must be written.
 pub(super) async fn find(
     client: &Client,
     identity: &ClusterIdentity,
     objects: &mut Objects,
-) -> Result<Vec<RestoredLabels>, kube::Error> {
+) -> Result<Vec<LabelRepair>, kube::Error> {
     // This Service records that the cluster exists, and its defaults. `ApplyObjects` restores the labels of all
     // Services.
     let is_own = |service: &Service| is_controlled_by(&service.metadata, &identity.uid);
@@ -39,7 +44,7 @@ pub(super) async fn find(
     let mut restored = Vec::new();
     for set in objects.sets.iter_mut().filter(|set| is_controlled_by(&set.metadata, &identity.uid)) {
         let (member, labels) = (set.name_any(), own_labels(set, identity, &objects.claims));
-        restored.extend(restore(LabeledKind::StatefulSet, set, &labels));
+        restored.extend(restore(set, &labels));
         let is_own = |claim: &PersistentVolumeClaim| is_claim_of(claim, set);
         if let Some(claim) = add(client, identity, &mut objects.claims, &names::volume(&member), is_own).await? {
             restored.extend(restore_claim(claim, set, labels.clone()));
@@ -47,9 +52,10 @@ pub(super) async fn find(
         // The operator itself removes a label from a terminating pod.
         let is_own = |pod: &Pod| pod.metadata.deletion_timestamp.is_none() && may_belong_to(&pod.metadata, set);
         if let Some(pod) = add(client, identity, &mut objects.pods, &names::pod(&member), is_own).await? {
-            restored.extend(restore(LabeledKind::Pod, pod, &labels));
+            restored.extend(restore(pod, &labels));
         }
     }
+    restored.extend(objects.claims.iter_mut().filter_map(remove_instance_label));
     Ok(restored)
 }
 
@@ -125,33 +131,47 @@ fn restore_claim(
     claim: &mut Arc<PersistentVolumeClaim>,
     set: &StatefulSet,
     mut labels: BTreeMap<String, String>,
-) -> Option<RestoredLabels> {
+) -> Option<LabelRepair> {
     labels.retain(|key, _| IDENTIFYING.contains(&key.as_str()));
-    let restored = restore(LabeledKind::Claim, claim, &labels);
     if claim.annotations().contains_key(names::ANNOTATION_RECORD_UID) {
-        return restored;
+        return restore(claim, &labels);
     }
-    let annotations = BTreeMap::from([(names::ANNOTATION_RECORD_UID.to_owned(), set.uid()?)]);
-    Arc::make_mut(claim).annotations_mut().extend(annotations.clone());
-    Some(RestoredLabels { annotations, ..change(LabeledKind::Claim, &claim.metadata, labels)? })
+    let record_uid = set.uid()?;
+    Some(edit_metadata(claim, "metadata", |claim| {
+        claim.labels_mut().extend(labels);
+        claim.annotations_mut().insert(names::ANNOTATION_RECORD_UID.to_owned(), record_uid);
+    }))
 }
 
 /// Sets all `labels` if an identifying one is missing or was overwritten.
-fn restore<K: Resource + Clone>(
-    kind: LabeledKind,
+fn restore<K: Resource<DynamicType = ()> + Clone + Serialize>(
     object: &mut Arc<K>,
     labels: &BTreeMap<String, String>,
-) -> Option<RestoredLabels> {
-    if IDENTIFYING.iter().all(|key| labels.get(*key).is_none_or(|value| object.labels().get(*key) == Some(value))) {
-        return None;
-    }
-    Arc::make_mut(object).labels_mut().extend(labels.clone());
-    change(kind, object.meta(), labels.clone())
+) -> Option<LabelRepair> {
+    let has = |key: &&str| labels.get(*key).is_none_or(|value| object.labels().get(*key) == Some(value));
+    let is_intact = IDENTIFYING.iter().all(has);
+    (!is_intact).then(|| edit_metadata(object, "metadata.labels", |object| object.labels_mut().extend(labels.clone())))
 }
 
-fn change(kind: LabeledKind, meta: &ObjectMeta, labels: BTreeMap<String, String>) -> Option<RestoredLabels> {
-    let (name, resource_version) = (meta.name.clone()?, meta.resource_version.clone()?);
-    Some(RestoredLabels { kind, name, resource_version, labels, annotations: BTreeMap::new() })
+/// Removes the instance label from a claim. Claims have no owner, so Argo CD and similar tools would take a labeled
+/// claim for a leftover and delete it.
+fn remove_instance_label(claim: &mut Arc<PersistentVolumeClaim>) -> Option<LabelRepair> {
+    claim.labels().get(names::LABEL_INSTANCE)?;
+    let field = format!("metadata.labels.{}", names::LABEL_INSTANCE);
+    Some(edit_metadata(claim, &field, |claim| drop(claim.labels_mut().remove(names::LABEL_INSTANCE))))
+}
+
+/// Edits the observed object, and returns the repair that makes the same change on the API server.
+fn edit_metadata<K: Resource<DynamicType = ()> + Clone + Serialize>(
+    object: &mut Arc<K>,
+    field: &str,
+    edit: impl FnOnce(&mut K),
+) -> LabelRepair {
+    let old = json!(**object);
+    edit(Arc::make_mut(object));
+    let drifted =
+        DriftedObject { object: format!("{} {}", K::kind(&()), object.name_any()), fields: vec![field.to_owned()] };
+    (drifted, ObjectRepair { old, new: json!(**object) })
 }
 
 #[cfg(test)]
@@ -159,7 +179,7 @@ mod tests {
     use http::{Request, Response};
     use kube::client::Body;
     use quorate_plan::view::{ClusterView, DiskState};
-    use serde_json::{Value, json};
+    use serde_json::Value;
 
     use super::*;
     use crate::kubernetes::render::objects::{member_labels, owner};
@@ -197,7 +217,7 @@ mod tests {
         let mut objects = Objects { cluster: Some(Arc::new(cluster)), ..Objects::default() };
         let client = Client::new(tower::service_fn(respond), "shop");
         let restored = find(&client, &identity, &mut objects).await.unwrap();
-        assert_eq!(find(&client, &identity, &mut objects).await.unwrap(), [], "labeled objects need no change");
+        assert!(find(&client, &identity, &mut objects).await.unwrap().is_empty(), "labeled objects need no change");
         let observed = super::super::read(objects, &BTreeMap::new(), &identity, None).observation;
         (ClusterView::new(&observed).disk(&observed.records[0]), restored.len())
     }
@@ -216,6 +236,17 @@ mod tests {
                 "{field}: {value}"
             );
         }
+    }
+
+    #[test]
+    fn the_instance_label_is_removed_from_a_claim() {
+        let mut claim = Arc::new(crate::kubernetes::render::objects::claim(&testing::cluster(), MEMBER, "s1"));
+        let rendered = json!(*claim);
+        assert!(remove_instance_label(&mut claim).is_none());
+        Arc::make_mut(&mut claim).labels_mut().insert(names::LABEL_INSTANCE.to_owned(), "orders".to_owned());
+        let (drifted, repair) = remove_instance_label(&mut claim).unwrap();
+        assert_eq!(drifted.object, "PersistentVolumeClaim orders-bbbbb-data");
+        assert_eq!(repair.new, rendered);
     }
 
     #[tokio::test]

@@ -59,6 +59,10 @@ impl Stage {
                 let drifted = DriftedObject { object: format!("{kind} {name}"), fields: vec![field.to_owned()] };
                 self.observed.drift.restorable.push(drifted);
             }
+            ["mislabeled", kind, name] => {
+                let fields = vec!["metadata.labels".to_owned()];
+                self.observed.drift.mislabeled.push(DriftedObject { object: format!("{kind} {name}"), fields });
+            }
             ["differs", ref words @ ..] => self.observed.drift.lasting.push(words.join(" ")),
             ["other-budget", name, allowed] => {
                 self.observed.objects.other_budgets.insert(name.to_owned(), allowed.parse().ok()?);
