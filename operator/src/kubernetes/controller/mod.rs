@@ -245,7 +245,7 @@ impl Context {
             known.retried_pods.retain(|member, _| records.iter().any(|r| r.name == *member && r.pod.is_none()));
         });
         self.platform.certificates.note_in_use(intent.identity(), &pass.seen);
-        self.platform.users.note(intent, &pass.seen);
+        self.platform.users.note(cluster, intent, &pass.seen);
         self.metrics.observe(intent, pass, started.elapsed());
         self.poll_for_handover(cluster, pass);
     }

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kube::Client;
+use quorate_api::ConsistentCluster;
 use quorate_api::user::ConsistentUser;
 use quorate_plan::users::{UserProblem, cluster_of};
 use quorate_plan::{AuthenticationReport, ClusterKey, Intent, RefusedSpec, ValidatedCluster};
@@ -45,6 +46,19 @@ struct UserTarget {
     incarnation: u64,
     is_replica: bool,
     admin: Option<(String, Option<AdminTls>)>,
+    /// The annotation with the revoked logins, which may lack those of the last pass over the users.
+    revoked: String,
+    /// Shared by all observations of one cluster.
+    reads: Arc<Mutex<RememberedReads>>,
+}
+
+/// The reads that later passes over a cluster's users need not repeat.
+#[derive(Debug, Default)]
+struct RememberedReads {
+    /// A namespace cannot be replaced while the cluster exists.
+    namespace_uid: Option<String>,
+    /// The annotation with the revoked logins, unless this controller has written it since.
+    revoked: Option<String>,
 }
 
 impl UserTarget {
@@ -65,7 +79,7 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl UserTargets {
-    pub fn note(&self, intent: &Intent, seen: &ObservedCluster) {
+    pub fn note(&self, resource: &ConsistentCluster, intent: &Intent, seen: &ObservedCluster) {
         let observed = &seen.observation;
         let cluster = match intent {
             // Skip an incomplete observation, because defaults such as the TLS mode can be determined only from a
@@ -79,7 +93,11 @@ impl UserTargets {
         let key = ClusterKey { namespace: cluster.identity.namespace.clone(), name: cluster.identity.name.clone() };
         let leader = quorate_plan::view::ClusterView::new(observed).leader.map(|leader| leader.report);
         let url = leader.and_then(|report| seen.admin_urls.get(&report.record));
+        let before = locked(&self.clusters).get(&key).cloned();
+        let same_cluster = before.as_ref().filter(|before| before.cluster.identity.uid == cluster.identity.uid);
         let target = Arc::new(UserTarget {
+            revoked: revocation::annotation_of(resource),
+            reads: same_cluster.map(|before| before.reads.clone()).unwrap_or_default(),
             uses_tls: cluster.tls.serves_clients(observed),
             is_replica: leader.is_some_and(|report| quorate_plan::takes_users_from_source(&cluster, report)),
             cluster,
@@ -90,7 +108,7 @@ impl UserTargets {
         let version = |t: &UserTarget| {
             (t.cluster.identity.clone(), t.uses_tls, t.authentication.clone(), t.incarnation, t.is_replica)
         };
-        let before = locked(&self.clusters).insert(key.clone(), target.clone());
+        locked(&self.clusters).insert(key.clone(), target.clone());
         if before.as_deref().map(version) != Some(version(&target)) {
             locked(&self.changed).insert(key);
         }
@@ -160,6 +178,57 @@ pub(super) async fn run(
                 }
                 (key, if result.is_err() { Some(RETRY) } else { has_users.then_some(RECHECK_EVERY) })
             });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::user::ANNOTATION_REVOKED;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::kubernetes::client::scripted::answering;
+
+    fn controller(replies: Vec<Value>) -> UserController {
+        let lifetimes = Lifetimes { leaf: 60, ca: 180 };
+        UserController { client: answering(replies), lifetimes, members: Arc::default(), warned: Mutex::default() }
+    }
+
+    fn resource(revoked: &str) -> Value {
+        let annotations = json!({ANNOTATION_REVOKED: revoked});
+        json!({"metadata": {"name": "orders", "namespace": "shop", "uid": "2f1c", "annotations": annotations}, "spec": {}})
+    }
+
+    fn observe(targets: &UserTargets, revoked: &str) -> Arc<UserTarget> {
+        let resource = serde_json::from_value(resource(revoked)).unwrap();
+        targets.note(&resource, &Intent::of(&resource), &ObservedCluster::default());
+        locked(&targets.clusters).values().next().unwrap().clone()
+    }
+
+    #[tokio::test]
+    async fn the_namespace_and_an_unchanged_list_of_revoked_logins_are_read_once() {
+        let targets = UserTargets::default();
+        let controller = controller(vec![resource(""), json!({"metadata": {"uid": "n1"}})]);
+        for _ in 0..2 {
+            let target = observe(&targets, "");
+            controller.read_revoked(&target).await.unwrap();
+            assert_eq!(controller.namespace_uid(&target).await.unwrap(), "n1");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_outdated_observation_does_not_hide_a_revocation() {
+        let login = quorate_plan::users::login_name("reader", 1);
+        let mut expected = quorate_plan::users::RevokedLogins::parse("");
+        assert!(expected.insert(&login));
+        let written = resource(&expected.to_string());
+        let controller = controller(vec![resource(""), written.clone(), written.clone(), written]);
+        let target = observe(&UserTargets::default(), "");
+        let mut revoked = controller.read_revoked(&target).await.unwrap();
+        controller.record_revoked(&target, &mut revoked, &[&login]).await.unwrap();
+        for _ in 0..2 {
+            assert_eq!(controller.read_revoked(&target).await.unwrap().to_string(), expected.to_string());
         }
     }
 }

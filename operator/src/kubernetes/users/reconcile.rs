@@ -20,7 +20,7 @@ use quorate_plan::users::{
 use super::publish::cluster_reference;
 use super::quota::ClusterQuotas;
 use super::secret::{UserSecret, random};
-use super::{UserController, UserTarget};
+use super::{UserController, UserTarget, locked};
 use crate::auth::AuthAdministrator;
 use crate::clock;
 use crate::kubernetes::certificates::ConnectionEntries;
@@ -201,11 +201,20 @@ impl UserController {
     async fn open(&self, target: &UserTarget, revoked: RevokedLogins) -> Result<CatalogSession, UserProblem> {
         let channel = self.admin_channel(target)?;
         let administrator = AuthAdministrator::new(channel.clone());
+        let uid = self.namespace_uid(target).await?;
+        let catalog = administrator.catalog(uid).await.map_err(|status| member_failure(&status))?;
+        Ok(CatalogSession { administrator, catalog, quotas: ClusterQuotas::read(channel).await?, revoked })
+    }
+
+    pub(super) async fn namespace_uid(&self, target: &UserTarget) -> Result<String, UserProblem> {
+        if let Some(uid) = &locked(&target.reads).namespace_uid {
+            return Ok(uid.clone());
+        }
         let api = Api::<Namespace>::all(self.client.clone());
         let namespace = timed(api.get_metadata(&target.cluster.identity.namespace)).await;
         let uid = namespace.map_err(|e| api_failure("read the namespace", &e))?.uid().unwrap_or_default();
-        let catalog = administrator.catalog(uid).await.map_err(|status| member_failure(&status))?;
-        Ok(CatalogSession { administrator, catalog, quotas: ClusterQuotas::read(channel).await?, revoked })
+        locked(&target.reads).namespace_uid = Some(uid.clone());
+        Ok(uid)
     }
 
     async fn list_in(&self, namespace: &str) -> Result<Vec<DeserializeGuard<ConsistentUser>>, kube::Error> {

@@ -10,20 +10,31 @@ use quorate_plan::users::{RevocationEffect, RevokedLogins, UserProblem};
 use serde_json::json;
 
 use super::reconcile::api_failure;
-use super::{UserController, UserTarget};
+use super::{UserController, UserTarget, locked};
 use crate::kubernetes::act::patch_params;
 use crate::kubernetes::client::request::{MANAGER, timed};
+
+/// Returns the annotation that lists a cluster's revoked logins.
+pub(super) fn annotation_of(cluster: &impl ResourceExt) -> String {
+    cluster.annotations().get(ANNOTATION_REVOKED).cloned().unwrap_or_default()
+}
 
 impl UserController {
     fn clusters(&self, target: &UserTarget) -> Api<ConsistentCluster> {
         Api::namespaced(self.client.clone(), &target.cluster.identity.namespace)
     }
 
-    /// Reads the list from the API server, because a cached copy may lack the logins of the previous pass.
+    /// Returns the list of revoked logins. It is read from the API server unless the cluster's reconcile loop confirms
+    /// the last read, because the copy of that loop alone may lack the logins of the previous pass.
     pub(super) async fn read_revoked(&self, target: &UserTarget) -> Result<RevokedLogins, UserProblem> {
+        if locked(&target.reads).revoked.as_ref() == Some(&target.revoked) {
+            return Ok(RevokedLogins::parse(&target.revoked));
+        }
         let cluster = timed(self.clusters(target).get_metadata(&target.cluster.identity.name)).await;
-        let cluster = cluster.map_err(|error| api_failure("read the cluster", &error))?;
-        Ok(RevokedLogins::parse(cluster.annotations().get(ANNOTATION_REVOKED).map_or("", String::as_str)))
+        let annotation = annotation_of(&cluster.map_err(|error| api_failure("read the cluster", &error))?);
+        let revoked = RevokedLogins::parse(&annotation);
+        locked(&target.reads).revoked = Some(annotation);
+        Ok(revoked)
     }
 
     /// Adds logins to `revoked`, and stores the list if it has changed.
@@ -40,6 +51,7 @@ impl UserController {
         if !has_changed {
             return Ok(());
         }
+        locked(&target.reads).revoked = None;
         let identity = &target.cluster.identity;
         let patch =
             json!({"metadata": {"uid": identity.uid, "annotations": {ANNOTATION_REVOKED: revoked.to_string()}}});
