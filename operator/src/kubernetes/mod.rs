@@ -291,6 +291,7 @@ pub async fn run(args: RunArgs) -> Result<()> {
         health.set_ready();
         lease.acquire().await;
         let (cache, watches) = cache::watch(&client, &args);
+        let clusters = watches.clusters.0.clone();
         let lifetimes = Lifetimes { leaf: i64::from(args.certificate_lifetime), ca: i64::from(args.ca_lifetime) };
         let targets = Arc::<users::UserTargets>::default();
         let members = Arc::<MemberClients>::default();
@@ -309,7 +310,7 @@ pub async fn run(args: RunArgs) -> Result<()> {
         tokio::select! {
             () = users::run(client.clone(), &args, lifetimes, &targets, members.clone()) => anyhow::bail!("the user controller ended"),
             error = lease.keep() => Err(error),
-            () = backups::run(&client, &args, metrics.clone()) => anyhow::bail!("the backup controllers stopped unexpectedly"),
+            () = backups::run(&client, &args, metrics.clone(), clusters) => anyhow::bail!("the backup controllers stopped unexpectedly"),
             () = controller::run(&args, platform, members, watches, metrics, &lease) => anyhow::bail!("the cluster controller stopped unexpectedly"),
         }
     };

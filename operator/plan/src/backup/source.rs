@@ -24,7 +24,8 @@ impl BackupSource {
     /// Fails if the cluster cannot be backed up now.
     pub fn of(resource: &ConsistentCluster, defaults: Option<Defaults>) -> Result<BackupSource, BackupProblem> {
         let name = resource.metadata.name.as_deref().unwrap_or_default();
-        let unavailable = |why: &str| BackupProblem::new("ClusterUnavailable", format!("cluster {name} {why}"));
+        let unavailable =
+            |why: &str| BackupProblem::new(BackupProblem::CLUSTER_UNAVAILABLE, format!("cluster {name} {why}"));
         let cluster = match Intent::of(resource) {
             Intent::Run(cluster) => cluster,
             // The members keep running while the spec is invalid, so backups continue too.

@@ -39,6 +39,9 @@ impl BackupProblem {
     /// The condition reason for work that is proceeding normally and has not finished.
     pub const IN_PROGRESS: &str = "InProgress";
 
+    /// The condition reason while the cluster cannot be backed up.
+    pub const CLUSTER_UNAVAILABLE: &str = "ClusterUnavailable";
+
     /// The condition reason while the cluster is scaled to zero.
     pub const CLUSTER_STOPPED: &str = "ClusterStopped";
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::ResourceExt;
-use quorate_api::backup::{ConsistentScheduledBackup, LABEL_SCHEDULE_UID};
+use quorate_api::backup::ConsistentScheduledBackup;
 use quorate_api::names::ANNOTATION_TEMPLATE_HASH;
 use quorate_plan::backup::archiver::{ArchiverPlan, ArchiverPod, ArchiverReport, plan_archiver};
 use quorate_plan::backup::scan::ArchiverScan;
@@ -28,7 +28,7 @@ const RESPONSE_BYTES_MAX: u64 = 8 << 20;
 pub(in crate::kubernetes) const STARTUP_MS: u64 = 60_000;
 
 pub(super) struct ObservedArchivers {
-    pods: Vec<ArchiverPod>,
+    pub pods: Vec<ArchiverPod>,
     wanted: Option<Pod>,
     /// The result of the last repository scan by the current archiver pod. A scan by a previous pod is ignored, because
     /// that pod may have used a different repository.
@@ -40,22 +40,23 @@ impl BackupScope<'_> {
         &self,
         schedule: &ConsistentScheduledBackup,
         inputs: Option<&BackupInputs>,
+        found: &[Pod],
         now_ms: u64,
-    ) -> kube::Result<ObservedArchivers> {
+    ) -> ObservedArchivers {
         let wanted = inputs.map(|inputs| render(schedule, inputs));
         let hash = |pod: &Pod| pod.annotations().get(ANNOTATION_TEMPLATE_HASH).cloned();
         let (mut pods, mut scan) = (Vec::new(), None);
-        for pod in self.children::<Pod>(LABEL_SCHEDULE_UID, schedule).await? {
-            let age_ms = diagnose::age_ms(&pod, now_ms);
-            let is_current = hash(&pod) == wanted.as_ref().and_then(hash);
-            let report = self.archiver_report(&pod, age_ms).await;
+        for pod in found {
+            let age_ms = diagnose::age_ms(pod, now_ms);
+            let is_current = hash(pod) == wanted.as_ref().and_then(hash);
+            let report = self.archiver_report(pod, age_ms).await;
             if is_current && report.is_ok() {
-                scan = request::<Option<ArchiverScan>>(&pod, "/backups").await.ok().flatten();
+                scan = request::<Option<ArchiverScan>>(pod, "/backups").await.ok().flatten();
             }
-            let is_lost = age_ms >= STARTUP_MS && is_lost(&pod);
+            let is_lost = age_ms >= STARTUP_MS && is_lost(pod);
             pods.push(ArchiverPod { name: pod.name_any(), age_ms, is_current, is_lost, report });
         }
-        Ok(ObservedArchivers { pods, wanted, scan })
+        ObservedArchivers { pods, wanted, scan }
     }
 
     pub(super) async fn keep_archiver(

@@ -4,6 +4,7 @@
 pub(super) mod archiver;
 pub(super) mod command;
 pub(super) mod diagnose;
+mod idle;
 mod job;
 pub(super) mod policy;
 pub(super) mod resources;
@@ -13,8 +14,9 @@ mod sources;
 mod status;
 pub(super) mod workload;
 
+use std::collections::HashMap;
 use std::fmt::Debug;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
@@ -24,7 +26,7 @@ use kube::runtime::events::{Event, EventType, Recorder};
 use kube::runtime::reflector::Store;
 use kube::{Api, Client, Resource, ResourceExt};
 use quorate_api::backup::{ConsistentBackup, ConsistentScheduledBackup};
-use quorate_api::{Condition, units};
+use quorate_api::{Condition, ConsistentCluster, units};
 use quorate_plan::backup::{BackupEvent, BackupProblem, backup_events};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,10 +50,13 @@ struct BackupContext {
     metrics: Arc<Metrics>,
     backups: Store<ConsistentBackup>,
     schedules: Store<ConsistentScheduledBackup>,
+    clusters: Store<ConsistentCluster>,
+    /// The schedules that have nothing in progress, by UID.
+    idle: Mutex<HashMap<String, idle::IdleSchedule>>,
 }
 
 /// Runs the backup controllers until the future is dropped. They idle while the CRDs are not installed.
-pub(super) async fn run(client: &Client, args: &RunArgs, metrics: Arc<Metrics>) {
+pub(super) async fn run(client: &Client, args: &RunArgs, metrics: Arc<Metrics>, clusters: Store<ConsistentCluster>) {
     let (backups, touched_backups) = cache::custom::<ConsistentBackup>(client, args);
     let (schedules, touched_schedules) = cache::custom::<ConsistentScheduledBackup>(client, args);
     metrics.backups.follow(schedules.clone());
@@ -61,6 +66,8 @@ pub(super) async fn run(client: &Client, args: &RunArgs, metrics: Arc<Metrics>) 
         metrics,
         backups: backups.clone(),
         schedules: schedules.clone(),
+        clusters,
+        idle: Mutex::default(),
     });
     let backups = Controller::for_stream(touched_backups, backups);
     let schedules = Controller::for_stream(touched_schedules, schedules);

@@ -26,6 +26,15 @@ pub(super) struct FolderScan {
     pub finished_pods: Vec<String>,
 }
 
+/// Replaces each of the `backups` that a scan has `changed`.
+pub(super) fn replace_changed(backups: &mut [ConsistentBackup], changed: Vec<ConsistentBackup>) {
+    for changed in changed {
+        if let Some(own) = backups.iter_mut().find(|own| own.metadata.name == changed.metadata.name) {
+            *own = changed;
+        }
+    }
+}
+
 impl BackupScope<'_> {
     /// Returns the namespace's ConsistentBackups from the cache, with the freshly read objects in `live` replacing
     /// their cached copies.
@@ -52,9 +61,17 @@ impl BackupScope<'_> {
         {
             plan = plan_scan(&ScanInput { pod: Some(&ScanPod::Finished(request, Err(problem))), ..input });
         }
+        let is_written = self.record_checks(&plan, input.backups).await;
+        let is_finished = is_written && matches!(pod, Some(ScanPod::Finished(..)));
+        let is_running = plan.start.is_some() || pod.is_some();
+        Ok(FolderScan { plan, is_running, finished_pods: Vec::from_iter(is_finished.then_some(name)) })
+    }
+
+    /// Writes the status of the backups whose check has changed. Returns whether all writes have succeeded.
+    pub(super) async fn record_checks(&self, plan: &ScanPlan, backups: &[ConsistentBackup]) -> bool {
         let mut is_written = true;
         for changed in &plan.changed {
-            let before = input.backups.iter().find(|backup| backup.metadata.name == changed.metadata.name);
+            let before = backups.iter().find(|backup| backup.metadata.name == changed.metadata.name);
             let (Some(before), Some(after)) = (before.and_then(|backup| backup.status.as_ref()), &changed.status)
             else {
                 continue;
@@ -69,9 +86,7 @@ impl BackupScope<'_> {
                 }
             }
         }
-        let is_finished = is_written && matches!(pod, Some(ScanPod::Finished(..)));
-        let is_running = plan.start.is_some() || pod.is_some();
-        Ok(FolderScan { plan, is_running, finished_pods: Vec::from_iter(is_finished.then_some(name)) })
+        is_written
     }
 
     async fn read_scan(&self, pod: &Pod, now_ms: u64) -> ScanPod {

@@ -14,6 +14,8 @@ use quorate_plan::backup::archiver::report_archiver;
 use quorate_plan::backup::scan::ScanInput;
 use quorate_plan::backup::schedule::{ScheduleInput, ScheduledRun, check_schedule, plan_schedule};
 
+use super::idle::{self, LiveReads};
+use super::scan::replace_changed;
 use super::{BUSY, BackupContext, BackupScope, IDLE, busy_interval};
 use crate::clock::now_ms;
 
@@ -22,6 +24,10 @@ pub(super) async fn reconcile(
     context: Arc<BackupContext>,
 ) -> kube::Result<Action> {
     let scope = BackupScope { context: &context, namespace: cached.namespace().unwrap_or_default() };
+    if scope.poll_idle(&cached).await {
+        return Ok(Action::requeue(IDLE));
+    }
+    let watched = scope.watched_state(&cached);
     let live = scope.get::<ConsistentScheduledBackup>(&cached.name_any()).await?;
     let Some(mut schedule) = live.filter(|live| live.metadata.deletion_timestamp.is_none()) else {
         return Ok(Action::await_change());
@@ -36,17 +42,15 @@ pub(super) async fn reconcile(
     };
     let mut backups: Vec<ConsistentBackup> = scope.children(LABEL_SCHEDULE_UID, &schedule).await?;
     let (before, now_ms) = (schedule.status.clone().unwrap_or_default(), now_ms());
-    let archivers = scope.observe_archivers(&schedule, inputs.as_ref().ok(), now_ms).await?;
+    let pods = scope.children(LABEL_SCHEDULE_UID, &schedule).await?;
+    let archivers = scope.observe_archivers(&schedule, inputs.as_ref().ok(), &pods, now_ms).await;
+    let histories = idle::histories(&archivers.pods);
 
     let (settings, all, archiver) = (&schedule.spec.settings, scope.backups_with(&backups), archivers.scan.as_ref());
     let input = ScanInput { settings, schedule: Some(&before), backups: &all, archiver, pod: None, now_ms };
     let scan = scope.scan(&schedule, input).await?;
     schedule.status = scan.plan.schedule;
-    for changed in scan.plan.changed {
-        if let Some(own) = backups.iter_mut().find(|own| own.metadata.name == changed.metadata.name) {
-            *own = changed;
-        }
-    }
+    replace_changed(&mut backups, scan.plan.changed);
 
     let sources = inputs.as_ref().map(|inputs| inputs.sources.as_slice()).map_err(Clone::clone);
     let input = ScheduleInput { schedule: &schedule, sources, backups: &backups, now_ms };
@@ -58,6 +62,7 @@ pub(super) async fn reconcile(
         plan = plan_schedule(&ScheduleInput { sources: Err(problem), ..input });
     }
     let archiver = scope.keep_archiver(&input, archivers).await?;
+    let keeps_archiver = !archiver.create && archiver.delete.is_empty();
     report_archiver(&input, archiver, &mut plan.status);
 
     if plan.status != before {
@@ -72,6 +77,9 @@ pub(super) async fn reconcile(
     } else if is_starting || !backups.iter().all(ConsistentBackup::is_finished) {
         busy_interval(changes.chain(&plan.status.last_schedule_time))
     } else {
+        if keeps_archiver && plan.delete.is_empty() && watched.has_backups(&backups) {
+            scope.remember_idle(&schedule, LiveReads { watched, inputs, pods, histories });
+        }
         IDLE
     }))
 }
