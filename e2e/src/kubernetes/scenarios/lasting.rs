@@ -8,6 +8,7 @@ use futures::future::try_join_all;
 use serde_json::json;
 
 use super::common::{beside, edit, in_namespace, pods, ready_reason, restarting, up};
+use super::repositories::BackupSite;
 use crate::kubernetes::audit;
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, text};
 use crate::poll;
@@ -29,8 +30,10 @@ pub async fn requests(suite: &Cluster) -> Result<String> {
     for state in RUNNING.into_iter().chain(NEW.map(|(state, ..)| state)) {
         sites.insert(state, in_namespace(suite, state).await?);
     }
+    let backed_up = BackupSite::start(suite, "backed-up").await?;
     let outcome = async {
         enter_states(&sites).await?;
+        start_with_schedule_and_user(&backed_up).await?;
         cut_off(&sites["unreachable"], "-I").await?;
         let counts = count_requests(suite).await;
         cut_off(&sites["unreachable"], "-D").await?;
@@ -42,7 +45,25 @@ pub async fn requests(suite: &Cluster) -> Result<String> {
             suite.kubectl(&["delete", "namespace", &site.args.namespace, "--ignore-not-found", wait], None).await?;
         }
     }
-    outcome
+    let deleted = backed_up.delete_namespace().await;
+    outcome.and_then(|summary| deleted.map(|()| summary))
+}
+
+/// Starts a healthy cluster that has a user and a schedule. A client keeps writing, so the restore window advances.
+async fn start_with_schedule_and_user(site: &BackupSite) -> Result<()> {
+    let [_, mut schedule] = site.example("backups/gitops.yaml")?;
+    // Only the first backup may run during the scenario.
+    schedule["spec"]["schedule"] = json!("30 3 15 6 *");
+    let user = json!({
+        "apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentUser", "metadata": {"name": "admin"},
+        "spec": {"clusterName": NAME, "superuser": true},
+    });
+    site.apply(&[&beside(NAME, 3, json!({"size": "256Mi"})), &user]).await?;
+    site.connect(NAME).await?;
+    site.apply(&[&schedule]).await?;
+    site.reason("consistentusers/admin", "Ready", "True").await?;
+    site.reason("consistentscheduledbackups/orders", "Ready", "Verified").await?;
+    site.reason("consistentscheduledbackups/orders", "Archiving", "UpToDate").await.map(drop)
 }
 
 async fn forbid(site: &Cluster, resource: &str) -> Result<()> {
@@ -123,7 +144,7 @@ async fn count_requests(suite: &Cluster) -> Result<String> {
         *kinds.entry(format!("{} {}", request.verb, request.resource)).or_default() += 1;
     }
     eprintln!("    requests in {MEASURED_MINUTES} minutes: {states:?}");
-    ensure!(states.len() == RUNNING.len() + NEW.len() + 2, "the operator has forgotten some clusters");
+    ensure!(states.len() == RUNNING.len() + NEW.len() + 3, "the operator has forgotten some clusters");
     let mut rates = Vec::new();
     for (state, kinds) in states {
         let clusters = NEW.iter().find(|(name, ..)| *name == state).map_or(1, |(_, count, _)| *count);

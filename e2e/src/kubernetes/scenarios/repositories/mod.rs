@@ -21,7 +21,7 @@ pub use losses::{bucket_emptied, losses_without_archiver};
 pub use other_name::{production_restored, wrong_folder};
 pub use recover::volumes_lost;
 pub use replica::archive_followed;
-use site::BackupSite;
+pub use site::BackupSite;
 pub use undo::prefix_undone_online;
 
 const ORDERS: &str = "consistentclusters/orders";
