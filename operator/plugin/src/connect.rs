@@ -107,11 +107,15 @@ impl Connection {
 
 fn missing(name: &str, namespace: &str, others: &[ConsistentCluster]) -> String {
     let known: Vec<_> = others.iter().filter_map(|c| c.metadata.name.as_deref()).collect();
-    if known.is_empty() {
-        format!("no ConsistentCluster {name:?} in namespace {namespace:?}, and no other one; give --namespace")
+    let alternative = if known.is_empty() {
+        ", and no other one; give --namespace".to_owned()
     } else {
-        format!("no ConsistentCluster {name:?} in namespace {namespace:?}; there is {}", known.join(", "))
-    }
+        format!("; there is {}", known.join(", "))
+    };
+    format!(
+        "no ConsistentCluster {name:?} in namespace {namespace:?}{alternative}. If it was deleted with its volumes, restore \
+         it from a backup by applying its manifest with spec.bootstrap.restore"
+    )
 }
 
 /// Converts an API server error into a message with a remedy.
@@ -169,5 +173,10 @@ mod tests {
         let other = ConsistentCluster::new("orders", quorate_api::ConsistentClusterSpec::default());
         assert!(missing("order", "shop", &[other]).contains("there is orders"));
         assert!(missing("order", "shop", &[]).contains("--namespace"));
+    }
+
+    #[test]
+    fn the_error_for_a_cluster_that_left_nothing_says_how_to_restore_it() {
+        assert!(missing("orders", "shop", &[]).contains("spec.bootstrap.restore"));
     }
 }
