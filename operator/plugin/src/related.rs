@@ -9,6 +9,7 @@ use kube::{Api, Resource, ResourceExt};
 use quorate_api::backup::{ARCHIVING, BackupPhase, ConsistentBackup, ConsistentScheduledBackup, READY};
 use quorate_api::user::ConsistentUser;
 use quorate_api::{Condition, ConditionStatus, ConsistentCluster, ConsistentRecovery, RecoveryPhase, units};
+use quorate_plan::backup::condition_warning;
 use quorate_plan::users::{cluster_of, is_foreign};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -204,6 +205,8 @@ fn schedule_lines(schedule: &ConsistentScheduledBackup, now_ms: i64, colors: Col
     let is_archived = status.conditions.iter().any(|condition| condition.kind == ARCHIVING);
     let problems = [problem(&status.conditions, READY), problem(&status.conditions, ARCHIVING).filter(|_| is_archived)];
     lines.extend(problems.iter().flatten().map(|problem| format!("  {}", colors.tone(Tone::Bad, problem))));
+    let warnings = status.conditions.iter().filter_map(condition_warning);
+    lines.extend(warnings.map(|warning| format!("  {}", colors.tone(Tone::Warning, warning))));
     lines
 }
 
@@ -213,7 +216,9 @@ fn backup_problem(backup: &ConsistentBackup) -> Option<String> {
 
 fn single_backup_line(backup: &ConsistentBackup, now_ms: i64, colors: Colors) -> String {
     let created = backup.creation_timestamp().map(|time| ago(now_ms.saturating_sub(time.0.as_millisecond()).max(0)));
+    let warning = backup.status.iter().flat_map(|status| &status.conditions).find_map(condition_warning);
     let state = match backup_problem(backup) {
+        None if let Some(warning) = warning => colors.tone(Tone::Warning, &format!("verified; {warning}")),
         None => colors.tone(Tone::Good, "verified"),
         Some(problem) if matches!(backup.phase(), BackupPhase::Pending | BackupPhase::Running) => problem,
         Some(problem) => colors.tone(Tone::Bad, &problem),
@@ -226,6 +231,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_warnings_of_a_verified_backup_are_shown() {
+        let warning = "the folder holds another cluster's data";
+        let ready = json!({
+            "type": "Ready", "status": "True", "reason": "Verified", "lastTransitionTime": "2026-03-27T12:00:00Z",
+            "message": format!("backup b is stored and verified; {warning}"),
+        });
+        let resource = json!({
+            "metadata": {"name": "b"},
+            "spec": {"clusterName": "orders", "schedule": "@daily", "repository": {"claimName": "backups"}},
+            "status": {"observedGeneration": 1, "phase": "Completed", "conditions": [ready]},
+        });
+        for kind in ["schedules", "backups"] {
+            let related: RelatedResources = serde_json::from_value(json!({kind: [resource]})).unwrap();
+            let lines = related.backup_lines(0, Colors::NONE);
+            assert!(lines[1].ends_with(warning), "{lines:?}");
+        }
+    }
 
     #[test]
     fn users_of_other_namespaces_are_shown_and_unlisted_namespaces_are_named() {

@@ -32,7 +32,9 @@ const OF_SCHEDULE: [(&str, &str, ScheduleReading); 6] = [
     ("backup_window_start_timestamp_seconds", "Earliest restorable time", |status| {
         seconds(&status.window.as_ref()?.from_time)
     }),
-    ("backup_window_end_timestamp_seconds", "Latest restorable time", |status| {
+    ("backup_window_end_timestamp_seconds", "Latest restorable time, absent while the cluster is stopped", |status| {
+        // An alert measures the archive's lag by this time, which does not advance without an archiver.
+        condition(status, ARCHIVING)?;
         seconds(&status.window.as_ref()?.to_time)
     }),
 ];
@@ -117,6 +119,10 @@ mod tests {
             );
             assert!(rules.contains(&name), "{name}");
         }
+        let mut stopped = schedule.clone();
+        stopped.status.as_mut().unwrap().conditions.pop();
+        writer.apply_watcher_event(&watcher::Event::Apply(stopped));
+        assert!(!metrics.text().contains("window_end_timestamp_seconds{"), "a stopped cluster must not raise an alert");
         writer.apply_watcher_event(&watcher::Event::Delete(schedule));
         assert!(!metrics.text().contains("nightly"));
     }

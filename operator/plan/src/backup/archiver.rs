@@ -51,15 +51,14 @@ pub struct ArchiverPod {
 pub struct ArchiverPlan {
     pub create: bool,
     pub delete: Vec<String>,
-    /// The archiver's status, or `None` if archiving is off.
+    /// The archiver's status, or `None` if archiving is off or the cluster is stopped.
     pub report: Option<Result<ArchiverReport, BackupProblem>>,
 }
 
 pub fn plan_archiver(input: &ScheduleInput<'_>, pods: &[ArchiverPod]) -> ArchiverPlan {
-    let spec = &input.schedule.spec;
     let stop =
         |report| ArchiverPlan { create: false, delete: pods.iter().map(|pod| pod.name.clone()).collect(), report };
-    if !spec.point_in_time.unwrap_or(spec.settings.together_with.is_empty()) {
+    if !wants_archive(input) {
         return stop(None);
     }
     match &input.sources {
@@ -72,6 +71,11 @@ pub fn plan_archiver(input: &ScheduleInput<'_>, pods: &[ArchiverPod]) -> Archive
         }
         Ok(_) => replace_outdated(pods, lag_seconds_max(input)),
     }
+}
+
+fn wants_archive(input: &ScheduleInput<'_>) -> bool {
+    let spec = &input.schedule.spec;
+    spec.point_in_time.unwrap_or(spec.settings.together_with.is_empty())
 }
 
 /// Returns the lag above which the archive counts as lagging. It is three times the archiver's `--max-lag` and at least
@@ -90,10 +94,16 @@ fn replace_outdated(pods: &[ArchiverPod], lag_max: f64) -> ArchiverPlan {
     let predecessor = pods.iter().find(|pod| pod.is_working(lag_max) && is_earlier(pod) && !is_proven);
     let is_obsolete = |pod: &&ArchiverPod| kept.into_iter().chain(predecessor).all(|stays| stays.name != pod.name);
     let starting = || Err(BackupProblem::in_progress("the archiver is starting"));
+    let newest = kept.map_or_else(starting, |pod| pod.report.clone());
+    // The old pod archives while the new one starts, so the condition need not change in between.
+    let is_starting = newest
+        .clone()
+        .and_then(|report| health(report, lag_max))
+        .is_err_and(|problem| problem.reason == BackupProblem::IN_PROGRESS);
     ArchiverPlan {
         create: kept.is_none(),
         delete: pods.iter().filter(is_obsolete).map(|pod| pod.name.clone()).collect(),
-        report: Some(kept.map_or_else(starting, |pod| pod.report.clone())),
+        report: Some(predecessor.filter(|_| is_starting).map_or(newest, |pod| pod.report.clone())),
     }
 }
 
@@ -140,7 +150,8 @@ fn health(report: ArchiverReport, lag_max: f64) -> Result<(&'static str, String)
 /// window comes from the last repository scan.
 pub fn report_archiver(input: &ScheduleInput<'_>, plan: ArchiverPlan, status: &mut ScheduledBackupStatus) {
     let Some(report) = plan.report else {
-        status.window = None;
+        // The archive of a stopped cluster can still be restored.
+        status.window = status.window.take().filter(|_| wants_archive(input));
         return;
     };
     if let Ok(report) = &report

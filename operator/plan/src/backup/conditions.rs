@@ -7,6 +7,8 @@ use crate::model::backup::BackupProblem;
 
 /// The words by which `quorate-backup` warns that a folder is shared.
 const SHARED_FOLDER: &str = "holds another cluster's data";
+/// The words that end the message of a verified backup, unless warnings follow.
+pub(super) const VERIFIED: &str = "is stored and verified";
 
 pub(super) struct ConditionWriter<'a> {
     pub previous: &'a [Condition],
@@ -40,13 +42,27 @@ pub(super) fn with_stalled(ready: Condition, has_failed: bool) -> Vec<Condition>
     std::iter::once(ready).chain(stalled).collect()
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackupEvent<'a> {
-    pub condition: &'a Condition,
+    pub reason: &'a str,
+    pub message: &'a str,
     pub is_warning: bool,
 }
 
+/// Returns the warning that a condition carries although it is True.
+pub fn condition_warning(condition: &Condition) -> Option<&str> {
+    let Condition { reason, message, status, .. } = condition;
+    if *status != ConditionStatus::True {
+        return None;
+    }
+    if [BackupProblem::RESUMED_AFTER_GAP, BackupProblem::AMBIGUOUS_HISTORY].contains(&reason.as_str()) {
+        return Some(message);
+    }
+    message.split_once(VERIFIED)?.1.strip_prefix("; ")
+}
+
 /// Returns one Event for each condition whose reason has changed, each new gap in the archive, and a shared folder.
+/// Conditions that report the same problem share one Event.
 pub fn backup_events<'a>(before: &[Condition], after: &'a [Condition]) -> Vec<BackupEvent<'a>> {
     let event = |condition: &'a Condition| {
         let Condition { kind, reason, message, status, .. } = condition;
@@ -58,7 +74,10 @@ pub fn backup_events<'a>(before: &[Condition], after: &'a [Condition]) -> Vec<Ba
             || is_shared
             || reason == BackupProblem::AMBIGUOUS_HISTORY
             || (*status != ConditionStatus::True && reason != BackupCheck::EXPIRED);
-        (!is_known && reason != BackupProblem::IN_PROGRESS).then_some(BackupEvent { condition, is_warning })
+        let is_due = !is_known && reason != BackupProblem::IN_PROGRESS;
+        is_due.then_some(BackupEvent { reason: if is_shared { "SharedFolder" } else { reason }, message, is_warning })
     };
-    after.iter().filter(|condition| condition.kind != "Stalled").filter_map(event).collect()
+    let mut events: Vec<_> = after.iter().filter(|condition| condition.kind != "Stalled").filter_map(event).collect();
+    events.dedup();
+    events
 }

@@ -16,7 +16,7 @@ mod source;
 mod stored;
 mod validate;
 
-pub use conditions::{BackupEvent, backup_events};
+pub use conditions::{BackupEvent, backup_events, condition_warning};
 pub use source::{BackupSource, pod_model};
 pub use validate::deadline_ms;
 

@@ -5,7 +5,7 @@ use quorate_api::backup::{
 };
 use quorate_api::units;
 
-use super::conditions::{ConditionWriter, with_stalled};
+use super::conditions::{ConditionWriter, VERIFIED, with_stalled};
 use super::validate::{check_settings, deadline_ms};
 use super::{short_hash, suffixed};
 use crate::model::backup::{BackupOutput, BackupProblem};
@@ -45,7 +45,7 @@ pub(super) fn reported_problem(backup: &ConsistentBackup) -> Option<BackupProble
 }
 
 pub(super) fn verified_message(name: &str, warnings: &[String]) -> String {
-    [&[format!("backup {name} is stored and verified")], warnings].concat().join("; ")
+    [&[format!("backup {name} {VERIFIED}")], warnings].concat().join("; ")
 }
 
 /// Checks whether a backup that has no Job may start a Job. If not, returns the reason why the backup must fail.

@@ -40,12 +40,16 @@ impl BackupSource {
         let status = resource.status.clone().unwrap_or_default();
         let holds = |kind: &str| status.condition(kind).is_some_and(|found| found.status == ConditionStatus::True);
         let writable = status.condition("Writable");
+        let has_reason = |reasons: &[ConditionReason]| {
+            writable.is_some_and(|found| reasons.iter().any(|reason| found.reason == *reason))
+        };
         // The first member answers the operator's reads before it is activated, but refuses the archiver.
-        let is_inactive = writable.is_some_and(|found| found.reason == ConditionReason::Bootstrapping);
+        let is_inactive = has_reason(&[ConditionReason::Bootstrapping, ConditionReason::Recovering]);
         if !holds("Available") || is_inactive {
-            let is_starting = writable.is_none_or(|found| {
-                found.reason == ConditionReason::Bootstrapping || found.reason == ConditionReason::Starting
-            });
+            // The status of a resumed cluster says `ScaledToZero` until the operator has seen the edit.
+            let is_starting = writable.is_none()
+                || is_inactive
+                || has_reason(&[ConditionReason::Starting, ConditionReason::ScaledToZero]);
             if is_starting && !holds("Stalled") {
                 return Err(BackupProblem::in_progress(format!("waiting for cluster {name} to start")));
             }

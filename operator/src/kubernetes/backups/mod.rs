@@ -148,10 +148,10 @@ impl BackupScope<'_> {
     }
 
     async fn announce<K: NamespacedKind>(&self, resource: &K, before: &[Condition], after: &[Condition]) {
-        for BackupEvent { condition: Condition { reason, message, .. }, is_warning } in backup_events(before, after) {
+        for BackupEvent { reason, message, is_warning } in backup_events(before, after) {
             let event = Event {
                 type_: if is_warning { EventType::Warning } else { EventType::Normal },
-                reason: reason.clone(),
+                reason: reason.to_owned(),
                 note: Some(message[..message.floor_char_boundary(EVENT_BYTES_MAX)].to_owned()),
                 action: "Backup".to_owned(),
                 secondary: None,

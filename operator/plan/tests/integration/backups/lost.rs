@@ -148,7 +148,7 @@ impl RepositoryWorld {
 
     fn note_events(&mut self, resource: &'static str, before: &[Condition], after: &[Condition]) {
         let warnings = backup_events(before, after).into_iter().filter(|event| event.is_warning);
-        self.warnings.extend(warnings.map(|event| (resource, event.condition.reason.clone())));
+        self.warnings.extend(warnings.map(|event| (resource, event.reason.to_owned())));
     }
 
     fn reconcile(&mut self) {
@@ -401,9 +401,5 @@ fn another_writer_of_the_repository_emits_a_warning_event() {
     pod.report.as_mut().unwrap().warnings = vec!["two copies".to_owned()];
     report_archiver(&rig.input(), plan_archiver(&rig.input(), &[pod]), &mut status);
     let event = backup_events(&[], &status.conditions).remove(0);
-    assert!(
-        event.is_warning
-            && event.condition.reason == "AmbiguousHistory"
-            && event.condition.message.ends_with("two copies")
-    );
+    assert!(event.is_warning && event.reason == "AmbiguousHistory" && event.message.ends_with("two copies"));
 }

@@ -337,12 +337,18 @@ fn warnings(rig: &mut ScheduleRig) -> Vec<String> {
     rig.starts_after(5);
     let after = rig.schedule.status.clone().unwrap_or_default().conditions;
     let events = backup_events(&before, &after).into_iter();
-    events.filter(|event| event.is_warning).map(|event| event.condition.reason.clone()).collect()
+    events.filter(|event| event.is_warning).map(|event| event.reason.to_owned()).collect()
 }
 
 #[test]
 fn a_schedule_does_not_warn_of_a_cluster_that_is_starting() {
-    for (reason, expected) in [("Bootstrapping", None), ("Starting", None), ("NoLeader", Some("ClusterUnavailable"))] {
+    for (reason, expected) in [
+        ("Bootstrapping", None),
+        ("Recovering", None),
+        ("Starting", None),
+        ("ScaledToZero", None),
+        ("NoLeader", Some("ClusterUnavailable")),
+    ] {
         let writable = json!({"type": "Writable", "status": "False", "reason": reason, "message": "", "lastTransitionTime": START});
         let cluster = json!({"metadata": {"name": "orders"}, "spec": {}, "status": {"conditions": [writable]}});
         let mut rig = ScheduleRig::new(Value::Null);
@@ -365,9 +371,49 @@ fn a_schedule_warns_once_that_its_folder_holds_the_data_of_another_cluster() {
     let mut rig = ScheduleRig::started(verified());
     assert_eq!(warnings(&mut rig).len(), 0);
     let output = json!({"backup": {"verifiedAt": START}, "warnings": ["the folder holds another cluster's data"]});
-    for expected in [1, 0] {
+    for expected in [&["SharedFolder"][..], &[]] {
         assert!(rig.starts_after(DAY));
         rig.observe(BackupJob::Succeeded(from_value(output.clone()).unwrap()));
-        assert_eq!(warnings(&mut rig).len(), expected);
+        assert_eq!(warnings(&mut rig), expected);
     }
+}
+
+/// Runs a pass with these archiver pods, and returns the reasons of its Events.
+fn archiver_events(rig: &mut ScheduleRig, pods: &[ArchiverPod]) -> Vec<String> {
+    let mut status = plan_schedule(&rig.input()).status;
+    report_archiver(&rig.input(), plan_archiver(&rig.input(), pods), &mut status);
+    let before = rig.schedule.status.replace(status.clone()).unwrap_or_default();
+    backup_events(&before.conditions, &status.conditions).iter().map(|event| event.reason.to_owned()).collect()
+}
+
+#[test]
+fn replacing_a_working_archiver_emits_no_event() {
+    let mut rig = ScheduleRig::new(Value::Null);
+    assert_eq!(archiver_events(&mut rig, &[archiver("new", 1.0)]), ["UpToDate"]);
+    let old = archiver("old", 1.0);
+    let starting = ArchiverPod { report: Err(problem(BackupProblem::IN_PROGRESS)), ..archiver("new", 1.0) };
+    for pods in [vec![old.clone()], vec![old.clone(), starting], vec![old.clone(), archiver("new", 1.0)]] {
+        assert_eq!(archiver_events(&mut rig, &pods), [""; 0], "{pods:?}");
+    }
+    let denied = ArchiverPod { report: Err(problem("AccessDenied")), ..archiver("new", 1.0) };
+    assert_eq!(archiver_events(&mut rig, &[old, denied]), ["AccessDenied"]);
+}
+
+#[test]
+fn a_problem_that_both_conditions_report_emits_one_event() {
+    let mut rig = ScheduleRig::new(Value::Null);
+    rig.sources = Err(problem("ClusterUnavailable"));
+    assert_eq!(archiver_events(&mut rig, &[]), ["ClusterUnavailable"]);
+}
+
+#[test]
+fn the_window_of_a_stopped_cluster_is_kept_until_archiving_is_turned_off() {
+    let mut rig = ScheduleRig::new(Value::Null);
+    archiver_events(&mut rig, &[archiver("new", 1.0)]);
+    rig.sources = source(0, 1);
+    archiver_events(&mut rig, &[]);
+    assert!(rig.status("/window").is_object());
+    rig.schedule.spec.point_in_time = Some(false);
+    archiver_events(&mut rig, &[]);
+    assert!(rig.status("/window").is_null());
 }
