@@ -441,6 +441,8 @@ vocabulary! {
         Stalled [Warning],
         /// A step failed.
         ReconcileFailed [Warning],
+        /// The Secret of the CA was missing, so the operator created a new CA.
+        AuthorityReplaced [Warning],
         /// A new member is being removed before it has become a voter. The message gives the cause.
         LearnerAbandoned [Warning],
         /// A member was not added by the operator.

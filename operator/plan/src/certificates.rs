@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_api::TlsMode;
+use quorate_api::{TlsMode, units};
 
 /// The digest and validity of a certificate. Times are in seconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,7 +139,7 @@ pub fn changes(
     let mut changes: Vec<CertificateChange> =
         wanted.iter().filter_map(|holder| due(inventory, cas, holder, now)).collect();
     if changes.is_empty() {
-        changes.extend(next_phase(inventory, cas, wanted, now, grace_seconds, rotate));
+        changes.extend(next_phase(inventory, &cas.issuer, now, grace_seconds, rotate));
     }
     changes
 }
@@ -164,38 +164,83 @@ fn due(
 /// clusters receive the new CA.
 const ELSEWHERE_SECONDS_MAX: i64 = 3_600;
 
-/// Decides whether a CA rotation can advance to its next phase. This function is called only when all Secrets are up to
-/// date, so it checks which certificates the members have loaded.
+/// What the current phase of a CA rotation waits for.
+struct PhaseWait<'a> {
+    /// The change that ends the phase.
+    change: CertificateChange,
+    /// The running members that have not reported loading the last change.
+    members: Vec<&'a str>,
+    /// The end of the grace period for clients.
+    grace_end: i64,
+    /// Until when other clusters are awaited, if some of them do not trust the new CA yet.
+    elsewhere_end: Option<i64>,
+}
+
+/// Returns what the current phase waits for, or `None` if the CA is not being rotated.
+fn phase_wait(inventory: &CertificateInventory, grace_seconds: i64) -> Option<PhaseWait<'_>> {
+    let ClusterCas { issuer, next, previous, trust_sha256 } = inventory.cas.as_ref()?;
+    let members_without = |has_loaded: &dyn Fn(&str, &InUse) -> bool| {
+        let running = inventory.running.iter();
+        let lagging = running.filter(|(name, used)| !used.as_ref().is_some_and(|used| has_loaded(name, used)));
+        lagging.map(|(name, _)| name.as_str()).collect()
+    };
+    if previous.is_some() {
+        let presents_current = |name: &str, used: &InUse| {
+            let held = inventory.held.get(&CertificateHolder::Member(name.to_owned()));
+            held.is_some_and(|held| used.leaf_sha256s.is_subset(&held.leaf_sha256s))
+        };
+        let newest = inventory.held.values().map(|held| held.leaf.not_before).max().unwrap_or(issuer.not_before);
+        return Some(PhaseWait {
+            change: CertificateChange::DropPrevious,
+            members: members_without(&presents_current),
+            grace_end: newest.saturating_add(grace_seconds),
+            elsewhere_end: None,
+        });
+    }
+    let begun = next.as_ref()?.not_before;
+    let is_awaited = inventory.trusted_elsewhere.iter().any(|trust| trust != trust_sha256);
+    Some(PhaseWait {
+        change: CertificateChange::IssueByNext,
+        members: members_without(&|_, used| used.trust_sha256s.iter().all(|trust| trust == trust_sha256)),
+        grace_end: begun.saturating_add(grace_seconds),
+        elsewhere_end: is_awaited.then(|| begun.saturating_add(ELSEWHERE_SECONDS_MAX)),
+    })
+}
+
+/// Describes the phase of a CA rotation, when it ends, and whom it waits for. Returns `None` without a rotation.
+pub fn rotation_progress(inventory: &CertificateInventory, grace_seconds: i64) -> Option<String> {
+    let PhaseWait { change, members, grace_end, elsewhere_end } = phase_wait(inventory, grace_seconds)?;
+    let time = |seconds: i64| units::rfc3339(u64::try_from(seconds).unwrap_or_default().saturating_mul(1_000));
+    let (phase, next) = if change == CertificateChange::DropPrevious {
+        ("2 of 3: members and clients load certificates of the new CA", "The old CA is dropped")
+    } else {
+        ("1 of 3: members and clients learn to trust the new CA", "It begins to issue certificates")
+    };
+    let mut text = format!("the CA is being rotated, in phase {phase}. {next} at {}", time(grace_end));
+    if !members.is_empty() {
+        text += &format!(", but not before these members report the change: {}", members.join(", "));
+    }
+    if let Some(end) = elsewhere_end {
+        text += &format!(". Transaction participants that do not trust it yet are awaited until {}", time(end));
+    }
+    Some(text)
+}
+
+/// Decides whether a CA rotation can begin or advance to its next phase. This function is called only when all Secrets
+/// are up to date, so it checks which certificates the members have loaded.
 fn next_phase(
     inventory: &CertificateInventory,
-    cas: &ClusterCas,
-    wanted: &[CertificateHolder],
+    issuer: &CertificateInfo,
     now: i64,
     grace_seconds: i64,
     rotate: Option<&str>,
 ) -> Option<CertificateChange> {
-    let ClusterCas { issuer, next, previous, trust_sha256 } = cas;
-    let trusts = |used: &InUse| used.trust_sha256s.iter().all(|trust| trust == trust_sha256);
-    if previous.is_some() {
-        let shown = |name: &String, used: &InUse| {
-            let held = inventory.held.get(&CertificateHolder::Member(name.clone()));
-            held.is_some_and(|held| used.leaf_sha256s.is_subset(&held.leaf_sha256s))
-        };
-        let all = inventory.running.iter().all(|(name, used)| used.as_ref().is_some_and(|used| shown(name, used)));
-        let newest =
-            wanted.iter().filter_map(|holder| inventory.held.get(holder)).map(|held| held.leaf.not_before).max();
-        let is_time = newest.is_some_and(|newest| now >= newest.saturating_add(grace_seconds));
-        return (all && is_time).then_some(CertificateChange::DropPrevious);
-    }
-    if let Some(next) = next {
-        let all = inventory.running.values().all(|used| used.as_ref().is_some_and(trusts))
-            && (inventory.trusted_elsewhere.iter().all(|trust| trust == trust_sha256)
-                || now >= next.not_before.saturating_add(ELSEWHERE_SECONDS_MAX));
-        let is_time = now >= next.not_before.saturating_add(grace_seconds);
+    if let Some(PhaseWait { change, members, grace_end, elsewhere_end }) = phase_wait(inventory, grace_seconds) {
+        let is_complete = members.is_empty() && now >= grace_end && elsewhere_end.is_none_or(|end| now >= end);
         // Do not wait for the members if the CA has expired. Its certificates are then rejected, so the operator cannot
         // query the members.
-        let is_over = issuer.not_after <= now;
-        return ((all && is_time) || is_over).then_some(CertificateChange::IssueByNext);
+        let is_over = change == CertificateChange::IssueByNext && issuer.not_after <= now;
+        return (is_complete || is_over).then_some(change);
     }
     // A rotation request names the digest of the CA to replace. After the rotation, the request no longer matches the
     // issuer, so the user does not have to remove the request.
@@ -372,6 +417,37 @@ mod tests {
         inventory.trusted_elsewhere = BTreeSet::from([inventory.cas.clone().unwrap().trust_sha256]);
         let rest = [CertificateChange::IssueByNext, CertificateChange::DropPrevious];
         assert_eq!(phases(&mut inventory, 100..200), rest);
+    }
+
+    #[test]
+    fn each_phase_of_a_rotation_names_its_end_and_the_awaited_members() {
+        let wanted = [CertificateHolder::Member("a".to_owned())];
+        let mut inventory = CertificateInventory::default();
+        let progress_at = |inventory: &mut CertificateInventory, now| {
+            for _ in 0..2 {
+                for change in changes(inventory, &wanted, now, GRACE, Some("ca0").filter(|_| now > 0)) {
+                    apply_change(inventory, &change, now);
+                }
+            }
+            rotation_progress(inventory, GRACE).unwrap_or_default()
+        };
+        assert_eq!(progress_at(&mut inventory, 0), "");
+        take(&mut inventory, "a");
+        let first = "the CA is being rotated, in phase 1 of 3: members and clients learn to trust the new CA. It begins \
+                     to issue certificates at 1970-01-01T00:00:15Z";
+        let awaited = ", but not before these members report the change: a";
+        assert_eq!(progress_at(&mut inventory, 5), format!("{first}{awaited}"));
+        take(&mut inventory, "a");
+        inventory.trusted_elsewhere.insert("ca0".to_owned());
+        assert!(progress_at(&mut inventory, 6).ends_with("are awaited until 1970-01-01T01:00:05Z"));
+        inventory.trusted_elsewhere.clear();
+        assert_eq!(progress_at(&mut inventory, 14), first);
+        let second = "the CA is being rotated, in phase 2 of 3: members and clients load certificates of the new CA. The \
+                      old CA is dropped at 1970-01-01T00:00:25Z";
+        assert_eq!(progress_at(&mut inventory, 15), format!("{second}{awaited}"));
+        take(&mut inventory, "a");
+        assert_eq!(progress_at(&mut inventory, 24), second);
+        assert_eq!(progress_at(&mut inventory, 25), "");
     }
 
     #[test]

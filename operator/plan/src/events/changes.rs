@@ -15,7 +15,7 @@ pub(super) fn changes(before: &ConsistentClusterStatus, pass: &EventInput<'_>) -
         notes.extend(health_notes(before, pass.status));
     }
     let rotated = pass.observed.tls.iter().flat_map(|tls| &tls.rotated);
-    notes.extend(rotated.map(|text| EventDraft::new(EventReason::CertificateRotated, text.clone())));
+    notes.extend(rotated.map(|(reason, text)| EventDraft::new(*reason, text.clone())));
     notes.extend(blocked_note(before, pass));
     notes.extend(failure_note(before, pass));
     notes

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_api::FindingStatus;
+use quorate_api::{EventReason, FindingStatus};
 
 use super::defaults::Defaults;
 use super::drift::ObservedDrift;
@@ -88,8 +88,8 @@ pub struct TlsReport {
     pub fault: Option<String>,
     /// What a CA rotation or a change of TLS mode is waiting for.
     pub waits: Option<String>,
-    /// The certificates that were rotated in this pass.
-    pub rotated: Vec<String>,
+    /// The reason and the text of an Event for each certificate or CA that was replaced in this pass.
+    pub rotated: Vec<(EventReason, String)>,
     /// The earliest expiry of a certificate in use, in seconds since the Unix epoch.
     pub not_after: Option<i64>,
 }

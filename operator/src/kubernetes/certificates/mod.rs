@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kube::Client;
-use quorate_api::{TlsMode, units};
+use quorate_api::{EventReason, TlsMode, units};
 use quorate_plan::certificates::{CertificateChange, CertificateHolder, CertificateInfo, CertificateInventory, InUse};
 use quorate_plan::{
     CertificateSource, ClusterIdentity, Deletion, Observation, Pod, PodPhase, TlsReport, ValidatedCluster, certificates,
@@ -46,6 +46,14 @@ const TRUST_REPORT_AGE_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Lifetimes {
     pub leaf: i64,
     pub ca: i64,
+}
+
+impl Lifetimes {
+    /// Returns the time that clients get to load a change, in seconds. It counts from a certificate's `not_before`, so
+    /// it includes the time by which certificates are backdated.
+    fn grace_seconds(self) -> i64 {
+        (self.leaf / 10).min(GRACE_SECONDS_MAX) + SKEW_SECONDS.min(self.leaf / 10)
+    }
 }
 
 /// The CA bundles that one cluster uses to verify the other clusters that participate in its transactions.
@@ -136,14 +144,9 @@ impl CertificateController {
                 report.fault = fault.or_else(|| overdue(&inventory));
                 let issued = inventory.held.values().map(|held| held.leaf.not_after);
                 report.not_after = issued.chain(report.not_after).min();
-                let moving = inventory.cas.as_ref().is_some_and(|a| a.next.is_some() || a.previous.is_some());
-                report.waits = if moving {
-                    Some("the certificate authority is being replaced; waiting for members and clients to trust the new CA".to_owned())
-                } else if cluster.tls.is_moving() {
-                    Some("members are being switched to the new TLS mode, one at a time".to_owned())
-                } else {
-                    None
-                };
+                let switching = "members are restarted one at a time until all have the new TLS mode";
+                report.waits = certificates::rotation_progress(&inventory, self.lifetimes.grace_seconds())
+                    .or_else(|| cluster.tls.is_moving().then(|| switching.to_owned()));
                 access = Some(newest(access, shown));
             }
             Err(fault) => report.fault = Some(fault),
@@ -265,7 +268,11 @@ impl CertificateController {
 
     /// Applies certificate changes until no change is left. If one certificate's Secret has a fault, the other
     /// certificates are still updated, but CA rotation is paused.
-    async fn work(&self, secrets: &Secrets<'_>, rotated: &mut Vec<String>) -> Result<InventoryPass, CertificateFault> {
+    async fn work(
+        &self,
+        secrets: &Secrets<'_>,
+        rotated: &mut Vec<(EventReason, String)>,
+    ) -> Result<InventoryPass, CertificateFault> {
         // Skip member StatefulSets that are being deleted, because their Secrets would be garbage collected
         // immediately.
         let staying = secrets.observed.records.iter().filter(|record| record.deletion == Deletion::No);
@@ -276,9 +283,7 @@ impl CertificateController {
             (secrets.cluster.tls.client.source == CertificateSource::Operator).then_some(CertificateHolder::Client);
         let holders: Vec<CertificateHolder> = members.chain([CertificateHolder::Admin]).chain(client).collect();
         let rotate = secrets.cluster.rotate_ca.as_deref().filter(|_| !secrets.renew_only);
-        let Lifetimes { leaf, .. } = secrets.issuer.lifetimes;
-        // The grace period counts from `not_before`, so add the time by which certificates are backdated.
-        let grace = (leaf / 10).min(GRACE_SECONDS_MAX) + SKEW_SECONDS.min(leaf / 10);
+        let grace = self.lifetimes.grace_seconds();
         let mut faults = BTreeMap::<CertificateHolder, CertificateFault>::new();
         for _ in 0..ROUNDS_MAX {
             let ([ca, admin], mut inventory) = secrets.inventory(&holders, self.in_use(secrets), &mut faults).await?;
@@ -298,7 +303,7 @@ impl CertificateController {
             }
             for change in &changes {
                 match (secrets.apply_change(change, ca.as_ref()).await, change.holder()) {
-                    (Ok(()), _) => rotated.extend(rotation_message(change, &inventory)),
+                    (Ok(()), _) => rotated.extend(change_event(change, &inventory)),
                     (Err(fault), Some(holder)) => drop(faults.insert(holder.clone(), fault)),
                     (Err(fault), None) => return Err(fault),
                 }
@@ -353,23 +358,30 @@ fn any_pod_uses_tls(observed: &Observation) -> bool {
     observed.records.iter().any(|record| record.pod.as_ref().is_some_and(uses_tls))
 }
 
-fn rotation_message(change: &CertificateChange, before: &CertificateInventory) -> Option<String> {
-    match change {
+/// Returns the reason and the text of the Event for a change, or `None` if the change replaces nothing.
+fn change_event(change: &CertificateChange, before: &CertificateInventory) -> Option<(EventReason, String)> {
+    let text = match change {
+        CertificateChange::CreateCa if !(before.held.is_empty() && before.running.is_empty()) => {
+            let text = "the Secret of the certificate authority was missing, so the operator created a new one and reissues \
+                        all certificates. New connections fail until members and clients have loaded the new files";
+            return Some((EventReason::AuthorityReplaced, text.to_owned()));
+        }
         CertificateChange::Issue(holder) if before.held.contains_key(holder) => {
             let whose = match holder {
-                CertificateHolder::Member(name) => name.clone(),
-                CertificateHolder::Admin => "the operator".to_owned(),
-                CertificateHolder::Client => "clients".to_owned(),
+                CertificateHolder::Member(name) => name,
+                CertificateHolder::Admin => "the operator",
+                CertificateHolder::Client => "clients",
             };
-            Some(format!("{whose} got a new certificate"))
+            format!("{whose} got a new certificate")
         }
         CertificateChange::TrustNext => {
-            Some("members now trust a new certificate authority in addition to the old one".to_owned())
+            "members now trust a new certificate authority in addition to the old one".to_owned()
         }
-        CertificateChange::IssueByNext => Some("the new certificate authority now issues the certificates".to_owned()),
-        CertificateChange::DropPrevious => Some("members no longer trust the old certificate authority".to_owned()),
-        CertificateChange::CreateCa | CertificateChange::Issue(_) | CertificateChange::Trust(_) => None,
-    }
+        CertificateChange::IssueByNext => "the new certificate authority now issues the certificates".to_owned(),
+        CertificateChange::DropPrevious => "members no longer trust the old certificate authority".to_owned(),
+        CertificateChange::CreateCa | CertificateChange::Issue(_) | CertificateChange::Trust(_) => return None,
+    };
+    Some((EventReason::CertificateRotated, text))
 }
 
 fn now_seconds() -> i64 {
@@ -413,7 +425,7 @@ mod tests {
     #[test]
     fn status_reports_each_rotation_once() {
         let controller = CertificateController::new(Lifetimes { leaf: 3_000, ca: 9_000 });
-        let rotated = vec!["orders-x: a new certificate".to_owned()];
+        let rotated = vec![(EventReason::CertificateRotated, "orders-x: a new certificate".to_owned())];
         let report =
             TlsReport { fault: None, waits: Some("a mode".to_owned()), rotated: rotated.clone(), not_after: Some(7) };
         controller
@@ -444,6 +456,15 @@ mod tests {
         assert_eq!(fault_at(850), "", "the certificate is due for renewal but not overdue");
         assert!(fault_at(910).contains("client certificate that orders-x uses expires at 1970-01-01T00:16:40Z"));
         assert!(fault_at(1_000).contains("has expired"));
+    }
+
+    #[test]
+    fn creating_a_ca_is_a_warning_only_if_certificates_exist() {
+        let mut inventory = CertificateInventory::default();
+        assert_eq!(change_event(&CertificateChange::CreateCa, &inventory), None);
+        inventory.running.insert("orders-x".to_owned(), None);
+        let (reason, _) = change_event(&CertificateChange::CreateCa, &inventory).expect("an Event");
+        assert_eq!((reason, reason.tags()), (EventReason::AuthorityReplaced, &["Warning"][..]));
     }
 
     #[test]
