@@ -142,8 +142,8 @@ vocabulary! {
         Replacing [Progressing],
         /// The cluster is being deleted.
         Deleting [Progressing],
-        /// The cluster is being created.
-        Bootstrapping [Progressing, Writable, Degraded],
+        /// The cluster is being created, empty or from a backup.
+        Bootstrapping [Progressing, Available, Writable, Degraded],
         /// The cluster is being rebuilt, or is resuming from retained volumes.
         Recovering [Progressing, Available, Writable],
         /// No fault is known.
@@ -227,8 +227,9 @@ vocabulary! {
         CaughtUpFollower [FailoverReady],
         /// The cluster has one voter.
         SingleMember [FailoverReady],
-        /// The remaining voters would not form a quorum if the leader failed.
-        NoMargin [FailoverReady],
+        /// Voters are down or behind, so the rest would not form a quorum without the leader, or without one failure
+        /// domain.
+        NoMargin [FailoverReady, TopologySatisfied],
         /// All followers are behind.
         NoCaughtUpFollower [FailoverReady],
         /// The membership is not changing.
@@ -303,7 +304,7 @@ vocabulary! {
         CertificatesValid [TLSReady],
         /// The CA or a TLS mode is being changed.
         Rotating [TLSReady],
-        /// A certificate cannot be issued, renewed or read.
+        /// A certificate cannot be issued, renewed or read, or a member presents one of an unknown CA.
         CertificateFault [TLSReady, Degraded],
         /// The replica keeps up with its source.
         Following [Ready, Following],

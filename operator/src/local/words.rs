@@ -24,10 +24,8 @@ mod tests {
     fn local_mode_messages_replace_the_word_pod_with_process_except_in_names() {
         let member = || "pod-7f2x7".to_owned();
         let starting = Waiting::MemberStarting { member: member(), reason: "the pod does not exist yet".to_owned() };
-        assert_eq!(
-            of_processes(&starting.to_string()),
-            "pod-7f2x7 does not answer yet: the process does not exist yet"
-        );
+        let starting = of_processes(&starting.to_string());
+        assert!(starting.starts_with("pod-7f2x7 does not answer yet: the process does not exist yet;"), "{starting}");
         let stopping = of_processes(&Waiting::PodStopping { member: member() }.to_string());
         assert!(stopping.contains("process") && stopping.contains("pod-7f2x7"), "{stopping}");
         assert_eq!(of_processes("wait for pods: pod-7f2x7 (pod)"), "wait for processes: pod-7f2x7 (process)");

@@ -10,7 +10,7 @@
 
 use super::capacity::{await_unscheduled_voter, lasting_displacement, vacate_node, yield_to_voter};
 use super::health::{LEARNER_DEADLINE_MS, is_bound_to_nodes, is_unplaced, is_up, runs};
-use super::placement::crowds_domain;
+use super::placement::{better_node, crowds_domain};
 use super::records::start;
 use super::removal::{abandon, at_risk, mark};
 use super::repair::{RESTART_MS_MAX, replaceable, replaced};
@@ -128,17 +128,30 @@ fn join_member(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &Member
             // The learner's failure domain prevents its promotion. A new learner may be scheduled in a more suitable
             // domain.
             Decision::Wait(waiting @ (Waiting::DomainMajority { .. } | Waiting::PlacementUnknown { .. })) => {
-                let misplaced = || {
-                    is_old(pass, record)
-                        .then(|| format!("the learner's failure domain prevents its promotion: {waiting}"))
-                };
-                match lasting_displacement(pass, leader, record).or_else(misplaced) {
+                match lasting_displacement(pass, leader, record)
+                    .or_else(|| misplacement(pass, leader, record, &waiting))
+                {
                     Some(why) => abandon(pass, leader, record, why),
                     None => Decision::Wait(waiting),
                 }
             }
             decision => decision,
         }),
+    }
+}
+
+/// Returns why a learner that waits for its failure domain is to be created again now: a better node is ready, or the
+/// learner has reached its deadline.
+fn misplacement(
+    pass: &Pass<'_>,
+    leader: ConfirmedLeader<'_>,
+    learner: &MemberRecord,
+    waiting: &Waiting,
+) -> Option<String> {
+    let why = format!("the learner's failure domain prevents its promotion: {}", waiting.cause());
+    match better_node(pass, leader, learner) {
+        Some(node) => Some(format!("{why}; node {node} is ready for a new learner")),
+        None => is_old(pass, learner).then_some(why),
     }
 }
 
@@ -155,7 +168,8 @@ fn await_learner(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &Memb
         return Some(decision);
     }
     if learner_is_late(pass, leader, record) {
-        let why = format!("the learner has made no progress for {} minutes: {waiting}", LEARNER_DEADLINE_MS / 60_000);
+        let minutes = LEARNER_DEADLINE_MS / 60_000;
+        let why = format!("the learner has made no progress for {minutes} minutes: {}", waiting.cause());
         return Some(abandon(pass, leader, record, why));
     }
     if is_misprovisioned(pass, record) {

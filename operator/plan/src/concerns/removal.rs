@@ -156,7 +156,7 @@ pub(crate) fn clean_up(pass: &mut Pass<'_>, record: &MemberRecord) -> Next {
         // Mention a stuck pod in the status instead of waiting for it. Otherwise the cluster would be unready for as
         // long as the dead node exists.
         if ClusterView::hangs(record, pass.now_ms) {
-            pass.report.notes.push(format!("{waiting}: {}", ClusterView::why_stuck(record)));
+            pass.report.notes.push(format!("{}: {}", waiting.cause(), ClusterView::why_stuck(record)));
         } else {
             pass.aside.push(waiting);
         }

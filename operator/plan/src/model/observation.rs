@@ -37,6 +37,9 @@ pub struct Observation {
     pub volumes: Vec<Volume>,
     /// The node of each member that has one, by member name. Empty in local mode.
     pub hosts: BTreeMap<String, MemberHost>,
+    /// The nodes to which a misplaced learner might move. They are listed only while the cluster waits with
+    /// `DomainMajority`, and only if the operator may list nodes.
+    pub ready_nodes: Vec<ReadyNode>,
     /// The report of each member that answered in this pass.
     pub reports: Vec<MemberReport>,
     /// The warnings and critical findings of the members' diagnosis, which can be a few seconds older than `reports`.
@@ -68,6 +71,14 @@ impl Observation {
             }
         }
     }
+}
+
+/// A Kubernetes node whose condition `Ready` is True.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReadyNode {
+    pub host: MemberHost,
+    /// When the node last became ready.
+    pub ready_ms: u64,
 }
 
 /// A postponed step. The step was refused, or another actor repeatedly undid it. It is retried later, and other steps

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use quorate_api::units::{counted, counted_as};
+use quorate_api::units::{counted, counted_as, rfc3339};
 use quorate_api::{ConditionReason, RecoveryStatus, names};
 use quorate_member::ClusterVersion;
 
@@ -153,11 +153,11 @@ pub enum Waiting {
     CheckpointDamaged { member: String },
     /// A membership change would leave no live, caught-up majority.
     QuorumAtRisk { member: String, caught_up_after: usize, quorum_after: usize },
-    /// The new member would give one failure domain a majority.
-    DomainMajority { member: String, domain: String, inside: usize, inside_max: usize },
+    /// The new member would give one failure domain a majority. It is created again at `retry_ms` at the latest.
+    DomainMajority { member: String, domain: String, inside: usize, inside_max: usize, retry_ms: u64 },
     /// A voter's pod is unscheduled. It may be scheduled in the same failure domain as the new member, which would give
-    /// that domain a majority of the voters.
-    PlacementUnknown { member: String, other: String },
+    /// that domain a majority of the voters. The new member is created again at `retry_ms` at the latest.
+    PlacementUnknown { member: String, other: String, retry_ms: u64 },
     /// A voter is waiting for a node or for resource quota. No member is added meanwhile, because a new member could
     /// take that node or quota.
     VoterUnscheduled { voter: String, reason: String },
@@ -182,7 +182,7 @@ pub enum Waiting {
     /// Some cross-cluster transactions are unfinished. If this cluster stopped now, the other clusters would keep their
     /// keys locked while they wait for it.
     TransactionsOpen { in_doubt: u64, open: u64, left_ms: u64 },
-    /// A recovery or restore waits for a pod.
+    /// A recovery or restore waits for a pod. `what` gives the cause, and what ends the wait.
     Recovering { what: String },
     /// `spec.replica.role` is not in effect yet, usually because the change is waiting for the other cluster in the
     /// switchover.
@@ -261,9 +261,10 @@ impl Waiting {
     }
 }
 
-impl fmt::Display for Waiting {
+impl Waiting {
+    /// Writes why the operator waits.
     #[allow(clippy::too_many_lines, reason = "one message for each variant")]
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_cause(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Waiting::ObservationIncomplete { what } => write!(f, "cannot read {what}"),
             Waiting::NoLeader { answering, voters } => {
@@ -275,17 +276,12 @@ impl fmt::Display for Waiting {
             }
             Waiting::ChangeInFlight => write!(f, "a membership change is not committed yet"),
             Waiting::MemberStarting { member, reason } => write!(f, "{member} does not answer yet: {reason}"),
-            Waiting::MemberSilent { member, silent_ms, replaced_after_ms, reason } => write!(
-                f,
-                "{member} has been unreachable for {} s ({reason}); it is replaced after {} s",
-                silent_ms / 1_000,
-                replaced_after_ms / 1_000
-            ),
-            Waiting::LearnerBehind { member, entries_behind, entries_max } => write!(
-                f,
-                "learner {member} lacks {}; it becomes a voter at {entries_max} or fewer",
-                counted_as(entries_behind, "log entry", "log entries")
-            ),
+            Waiting::MemberSilent { member, silent_ms, reason, .. } => {
+                write!(f, "{member} has been unreachable for {} s ({reason})", silent_ms / 1_000)
+            }
+            Waiting::LearnerBehind { member, entries_behind, .. } => {
+                write!(f, "learner {member} lacks {}", counted_as(entries_behind, "log entry", "log entries"))
+            }
             Waiting::NoMargin { member, caught_up, needed } => write!(
                 f,
                 "{member} cannot be taken down yet: {} caught up, and {} needed",
@@ -297,19 +293,21 @@ impl fmt::Display for Waiting {
                 "the membership of {member} cannot change yet: {} would remain, and a quorum needs {quorum_after}",
                 counted(caught_up_after, "caught-up voter")
             ),
-            Waiting::DomainMajority { member, domain, inside, inside_max } => write!(
+            Waiting::DomainMajority { member, domain, inside, inside_max, .. } => write!(
                 f,
-                "{domain} would hold a majority of the voters with {member}: {inside}, and at most {inside_max} are allowed. Make room \
-                 for members in other zones or on other nodes"
+                "{domain} would hold a majority of the voters with {member}: {inside}, and at most {inside_max} are allowed"
             ),
-            Waiting::PlacementUnknown { member, other } => {
+            Waiting::PlacementUnknown { member, other, .. } => {
                 write!(f, "{member} does not vote until {other} is scheduled, because they may share a node")
             }
             Waiting::VoterUnscheduled { voter, reason } => {
                 write!(f, "no member is added until voter {voter} is scheduled: {reason}")
             }
             Waiting::OneAtATime { member, other } => {
-                write!(f, "{member} is not taken down while {other} is down; only one voter may be down at a time")
+                write!(
+                    f,
+                    "{member} is not taken down until {other} is back, because only one voter may be down at a time"
+                )
             }
             Waiting::DataAtRisk { member } => {
                 write!(f, "{member} is not taken down until it has been replaced, because that would destroy its data")
@@ -322,32 +320,97 @@ impl fmt::Display for Waiting {
             Waiting::Resizing { member } => write!(f, "the kubelet is resizing the pod of {member}"),
             Waiting::PodStopping { member } => write!(f, "the pod of {member} is still terminating"),
             Waiting::VolumeDeleting { member } => write!(f, "the volume of {member} is still being deleted"),
-            Waiting::VolumeGrowing { member, have, need } => write!(
-                f,
-                "the volume of {member} has grown to {} Mi of {} Mi; if it does not grow further, kubectl describe pvc {} shows why",
-                have >> 20,
-                need >> 20,
-                names::volume(member)
-            ),
+            Waiting::VolumeGrowing { member, have, need } => {
+                write!(f, "the volume of {member} has grown to {} Mi of {} Mi", have >> 20, need >> 20)
+            }
             Waiting::RecordDeleting { member } => write!(f, "the StatefulSet of {member} is still being deleted"),
             Waiting::Recovering { what } => f.write_str(what),
             Waiting::RolePending { why } => f.write_str(why),
             Waiting::StepRefused { step, why } => write!(f, "{step}: {why}"),
-            Waiting::TransactionsOpen { in_doubt, open, left_ms } => {
-                write!(
-                    f,
-                    "{} unfinished ({in_doubt} in doubt here, {open} coordinated here). Transactions end by \
-                     themselves while all participants answer; `kubectl quorate tx list` shows them, and `kubectl quorate tx resolve` ends one. \
-                     After {} s more, the members are stopped anyway",
-                    counted_as(
-                        in_doubt + open,
-                        "transaction with other clusters is",
-                        "transactions with other clusters are"
-                    ),
-                    left_ms / 1_000
+            Waiting::TransactionsOpen { in_doubt, open, .. } => write!(
+                f,
+                "{} unfinished ({in_doubt} in doubt here, {open} coordinated here)",
+                counted_as(
+                    in_doubt + open,
+                    "transaction with other clusters is",
+                    "transactions with other clusters are"
                 )
-            }
+            ),
         }
+    }
+
+    /// Returns why the operator waits, without what ends the wait.
+    pub(crate) fn cause(&self) -> impl fmt::Display {
+        fmt::from_fn(|f| self.write_cause(f))
+    }
+
+    /// Returns the time, event or action that ends the wait. Returns `None` if the text of the variant already says so.
+    #[allow(clippy::too_many_lines, reason = "one message for each variant")]
+    fn ending(&self) -> Option<String> {
+        Some(match self {
+            Waiting::ObservationIncomplete { .. } => "no step is taken until a retry succeeds".to_owned(),
+            Waiting::NoLeader { .. } => {
+                "a leader is elected once a majority of the voters runs and can reach each other".to_owned()
+            }
+            Waiting::ChangeInFlight => "it commits once a majority of the voters has stored it".to_owned(),
+            Waiting::MemberStarting { .. } => {
+                "the wait ends when it is ready; if that takes minutes, check its pod and its log".to_owned()
+            }
+            Waiting::Resizing { .. } => {
+                "the update continues when it has finished; if that takes minutes, check the pod's events".to_owned()
+            }
+            Waiting::MemberSilent { replaced_after_ms, .. } => {
+                format!("it is replaced after {} s", replaced_after_ms / 1_000)
+            }
+            Waiting::LearnerBehind { entries_max, .. } => format!("it becomes a voter at {entries_max} or fewer"),
+            Waiting::NoMargin { .. } | Waiting::QuorumAtRisk { .. } => {
+                "bring back the voters that are down, or wait until they have caught up".to_owned()
+            }
+            Waiting::LinkDown { .. } => "repair the link that status.findings names".to_owned(),
+            Waiting::CheckpointDamaged { .. } => {
+                "it is restarted once it has written a new one; if it cannot, see status.findings".to_owned()
+            }
+            Waiting::DomainMajority { member, retry_ms, .. } => format!(
+                "{member} is created again when another zone or node becomes available, and at {} at the latest",
+                rfc3339(*retry_ms)
+            ),
+            Waiting::PlacementUnknown { member, retry_ms, .. } => {
+                format!("otherwise {member} is created again at {} at the latest", rfc3339(*retry_ms))
+            }
+            Waiting::VoterUnscheduled { .. } => "make a node or pod quota available to it".to_owned(),
+            Waiting::OneAtATime { other, .. } => format!("if {other} stays down, check its pod and its log"),
+            Waiting::NoSuccessor { .. } => "leadership moves once a follower has caught up".to_owned(),
+            Waiting::AuthenticationPending { .. } => {
+                "the operator retries; if this lasts, check the members' logs".to_owned()
+            }
+            Waiting::PodStopping { .. } => "the wait ends when it is gone, normally within its grace period".to_owned(),
+            Waiting::VolumeDeleting { .. } => {
+                "that finishes once no pod uses its claim and no finalizer holds it".to_owned()
+            }
+            Waiting::VolumeGrowing { member, .. } => {
+                format!("if it does not grow further, kubectl describe pvc {} shows why", names::volume(member))
+            }
+            Waiting::RecordDeleting { .. } => {
+                "that finishes once its pod and its volume are gone and no finalizer holds it".to_owned()
+            }
+            Waiting::StepRefused { .. } => "the operator retries at least once a minute".to_owned(),
+            Waiting::TransactionsOpen { left_ms, .. } => format!(
+                "transactions end by themselves while all participants answer. `kubectl quorate tx list` shows them, and \
+                 `kubectl quorate tx resolve` ends one. After {} s more, the members are stopped anyway",
+                left_ms / 1_000
+            ),
+            Waiting::NodeUnschedulable { .. } | Waiting::Recovering { .. } | Waiting::RolePending { .. } => {
+                return None;
+            }
+        })
+    }
+}
+
+impl fmt::Display for Waiting {
+    /// Writes the cause of the wait, and what ends it.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_cause(f)?;
+        self.ending().map_or(Ok(()), |ending| write!(f, "; {ending}"))
     }
 }
 

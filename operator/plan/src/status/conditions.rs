@@ -1,23 +1,22 @@
 //! Assembles the conditions, and derives `Ready` and `Degraded` from the others.
 
-use quorate_api::units::{counted, counted_as};
-use quorate_api::{Condition, ConditionReason as Reason, ConditionStatus, ConditionType, FailureDomainKey, units};
+use quorate_api::units::counted_as;
+use quorate_api::{Condition, ConditionReason as Reason, ConditionStatus, ConditionType, units};
 use quorate_member::health::IN_DOUBT_MS_MAX;
 
-use super::availability::{available, not_led};
 use super::deleted_claims::deleted_claims;
+use super::availability::{available, creation, is_being_created, not_led};
 use super::progress::{progressing, stalled};
 use super::storage::storage_healthy;
+use super::tls::{certificate_fault, tls_ready};
+use super::topology::topology_satisfied;
 use super::writable::writable;
-use super::{ConditionText, StatusFacts, findings, no, objects, places, replica, unknown, voters, yes};
-use crate::model::intent::Intent;
+use super::{ConditionText, StatusFacts, findings, no, objects, replica, unknown, voters, yes};
 use crate::model::member::MemberRecord;
 use crate::model::member_report::ConfigMember;
 use crate::model::member_report::{MemberReport, ReplicationHealth, TransactionsReport};
-use crate::model::observation::TlsReport;
 use crate::model::report::{Blocked, Decision, Waiting};
 use crate::participants::{Standing, unconfirmed};
-use crate::topology::{domain_of, majority_domain};
 use crate::view::{ClusterView, quorum};
 
 /// Audits run every few seconds. After this long without an audit, the condition DataConsistent is Unknown.
@@ -53,7 +52,7 @@ fn asleep(view: &ClusterView<'_>, has_authentication: bool) -> [(ConditionType, 
 }
 
 pub(super) fn conditions(facts: &StatusFacts<'_>) -> Vec<Condition> {
-    let tls = facts.input.observed.tls.as_ref().map(|report| (ConditionType::TLSReady, tls_ready(report)));
+    let tls = tls_ready(facts).map(|said| (ConditionType::TLSReady, said));
     let optional =
         tls.into_iter().chain(participants_ready(facts).map(|said| (ConditionType::ParticipantsReady, said)));
     let optional = optional.chain(objects::drifted(facts).map(|said| (ConditionType::Drifted, said)));
@@ -94,18 +93,6 @@ pub(super) fn conditions(facts: &StatusFacts<'_>) -> Vec<Condition> {
         .collect()
 }
 
-fn tls_ready(report: &TlsReport) -> ConditionText {
-    let until = report.not_after.and_then(|at| u64::try_from(at).ok()).map(|at| units::rfc3339(at * 1_000));
-    match (&report.fault, &report.waits) {
-        (Some(fault), _) => no(Reason::CertificateFault, fault.clone()),
-        (None, Some(waits)) => yes(Reason::Rotating, waits.clone()),
-        (None, None) => yes(
-            Reason::CertificatesValid,
-            until.map_or_else(String::new, |until| format!("the earliest certificate expiry is {until}")),
-        ),
-    }
-}
-
 fn dated(facts: &StatusFacts<'_>, kind: ConditionType, (status, reason, message): ConditionText) -> Condition {
     let previous = facts.input.previous.map_or(&[][..], |previous| &previous.conditions);
     let generation = Some(facts.input.intent.identity().generation);
@@ -127,6 +114,12 @@ fn ready(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Conditio
         (Decision::Steady, ConditionStatus::False) => no(Reason::Unavailable, why.clone()),
         (_, ConditionStatus::False) if facts.input.plan.report.operation.is_none() => {
             no(Reason::Unavailable, why.clone())
+        }
+        (Decision::Act(step), _) if is_being_created(facts) => {
+            no(Reason::OperationInProgress, format!("{}; {}", creation(facts).1, step.name().announcement()))
+        }
+        (Decision::Wait(waiting), _) if is_being_created(facts) => {
+            no(Reason::OperationInProgress, format!("{}; {waiting}", creation(facts).1))
         }
         (Decision::Act(step), _) => no(Reason::OperationInProgress, step.name().announcement()),
         (Decision::Wait(waiting @ Waiting::MemberSilent { .. }), _) => no(Reason::MemberUnhealthy, waiting.to_string()),
@@ -242,48 +235,11 @@ fn membership_stable(facts: &StatusFacts<'_>) -> ConditionText {
             ),
         )
     } else if learners > 0 {
-        no(Reason::LearnerCatchingUp, format!("{} catching up", counted_as(learners, "learner is", "learners are")))
+        no(Reason::LearnerCatchingUp, format!("{} joining", counted_as(learners, "learner is", "learners are")))
     } else if leader.is_changing() || leaving > 0 {
         no(Reason::RemovalPending, format!("{} being removed", counted_as(leaving, "member is", "members are")))
     } else {
         yes(Reason::Stable, format!("the last membership change is the log entry {}", leader.config_at().index))
-    }
-}
-
-/// Whether the quorum survives the loss of any one failure domain.
-fn topology_satisfied(facts: &StatusFacts<'_>) -> ConditionText {
-    let Some(leader) = facts.leader else {
-        return unknown(Reason::NoLeader, "there is no leader, so the current voters are not known");
-    };
-    let keys = match facts.input.intent {
-        Intent::Run(cluster) => cluster.domains.clone(),
-        // Without a valid spec, the default failure domains apply.
-        Intent::Delete(_) | Intent::Refused(_) => FailureDomainKey::all(),
-    };
-    let of = |key| places(facts, leader, move |pod| domain_of(pod, key));
-    for key in &keys {
-        let places = of(*key);
-        if let Some((domain, inside)) = majority_domain(&places) {
-            let reason = match key {
-                FailureDomainKey::Zone => Reason::ZoneMajority,
-                FailureDomainKey::Hostname => Reason::NodeMajority,
-            };
-            return no(reason, format!("{domain} holds {inside} of {}", counted(places.len(), "voter")));
-        }
-    }
-    let domain_kind = |key: &FailureDomainKey| match key {
-        FailureDomainKey::Zone => "zone",
-        FailureDomainKey::Hostname => "node",
-    };
-    match keys.iter().find(|key| of(**key).iter().any(|p| p.domain.is_none())) {
-        Some(key) => {
-            unknown(Reason::TopologyUnknown, format!("the {}s of some voters are not known", domain_kind(key)))
-        }
-        None if keys.is_empty() => yes(Reason::Spread, "spec.topology names no failure domains"),
-        None => {
-            let kinds: Vec<_> = keys.iter().map(domain_kind).collect();
-            yes(Reason::Spread, format!("the cluster survives the loss of any one {}", kinds.join(" or ")))
-        }
     }
 }
 
@@ -443,15 +399,16 @@ fn degraded(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Condi
     }
     let Some(leader) = facts.leader else {
         return match not_led(facts) {
-            Some((ConditionStatus::Unknown, reason, message)) => unknown(reason, message),
-            _ if facts.input.observed.objects.bootstrapped.is_none() => {
-                no(Reason::Bootstrapping, "the cluster is being created")
-            }
+            Some((ConditionStatus::Unknown, reason, message)) => match certificate_fault(facts) {
+                Some(fault) => yes(Reason::CertificateFault, fault),
+                None => unknown(reason, message),
+            },
+            _ if facts.input.observed.objects.bootstrapped.is_none() => no(Reason::Bootstrapping, creation(facts).1),
             _ => yes(Reason::MemberUnhealthy, "the cluster has no leader"),
         };
     };
     if !leader.report.activated {
-        return no(Reason::Bootstrapping, "the cluster is being created");
+        return no(Reason::Bootstrapping, creation(facts).1);
     }
     // A slow member is reported with its cause below, whether or not it keeps up.
     let is_behind =
@@ -482,7 +439,7 @@ fn degraded(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Condi
     }
     // Report a certificate fault as Degraded. The fault does not affect clients until the certificates expire, so it
     // would otherwise go unnoticed.
-    match facts.input.observed.tls.as_ref().and_then(|report| report.fault.clone()) {
+    match certificate_fault(facts) {
         Some(fault) => yes(Reason::CertificateFault, fault),
         None if let Some(found) = findings::faults(facts).next() => yes(Reason::FaultDiagnosed, found.message.clone()),
         None => no(Reason::AllCaughtUp, "every voter is caught up"),

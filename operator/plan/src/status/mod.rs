@@ -14,6 +14,8 @@ mod progress;
 mod replica;
 mod restore;
 mod storage;
+mod tls;
+mod topology;
 mod writable;
 
 use std::collections::BTreeSet;

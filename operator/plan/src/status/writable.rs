@@ -6,8 +6,9 @@
 //! by a colon. The kubectl plugin shows that part in the first line of its output.
 
 use quorate_api::replica::ObservedRole;
-use quorate_api::{ConditionReason as Reason, ConditionStatus, ConditionType, names, units};
+use quorate_api::{ConditionReason as Reason, ConditionStatus, ConditionType, units};
 
+use super::availability::{creation, is_being_created};
 use super::storage::{STALL_MS_MIN, full_disks, no_space, stalled_disks, voters_alarms};
 use super::{ConditionText, StatusFacts, no, unknown, yes};
 use crate::concerns::repair::RESTART_MS_MAX;
@@ -63,22 +64,10 @@ fn interrupted(facts: &StatusFacts<'_>, reason: Reason, why: impl std::fmt::Disp
 
 /// A new or rebuilt cluster refuses clients until the operator has activated its first member.
 fn not_started(facts: &StatusFacts<'_>) -> Option<ConditionText> {
-    let (observed, operation) = (facts.input.observed, facts.input.plan.report.operation);
-    let is_inactive = match facts.leader {
-        Some(leader) => !leader.report.activated,
-        None => matches!(operation, Some(Operation::Bootstrap | Operation::Recover)) && !facts.has_ready_pod(),
-    };
-    let is_rebuilt = facts.input.intent.identity().incarnation > names::FIRST_INCARNATION;
-    match operation {
-        Some(Operation::ScaleToZero) if facts.leader.is_none() => {
-            Some(refused(Reason::ScaledToZero, "spec.replicas is 0"))
-        }
-        _ if !is_inactive || !observed.unread.is_empty() => None,
-        _ if is_rebuilt || operation == Some(Operation::Recover) => {
-            Some(refused(Reason::Recovering, "the cluster is being recovered"))
-        }
-        _ => Some(refused(Reason::Bootstrapping, "the cluster is being created")),
+    if facts.input.plan.report.operation == Some(Operation::ScaleToZero) && facts.leader.is_none() {
+        return Some(refused(Reason::ScaledToZero, "spec.replicas is 0"));
     }
+    is_being_created(facts).then(|| creation(facts)).map(|(reason, why)| refused(reason, why))
 }
 
 fn not_primary(facts: &StatusFacts<'_>) -> Option<ConditionText> {

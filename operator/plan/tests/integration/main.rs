@@ -2,6 +2,7 @@
 
 mod admission;
 mod backups;
+mod contradictions;
 mod cores;
 mod enumeration;
 mod grants;

@@ -68,7 +68,7 @@ status:
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: OperationInProgress
-    message: 'orders-c4mzq does not answer yet: CrashLoopBackOff'
+    message: 'orders-c4mzq does not answer yet: CrashLoopBackOff; the wait ends when it is ready; if that takes minutes, check its pod and its log'
   - type: Available
     status: 'True'
     observedGeneration: 7
@@ -80,7 +80,7 @@ status:
     observedGeneration: 7
     lastTransitionTime: '2025-10-09T08:40:00Z'
     reason: Reconciling
-    message: 'orders-c4mzq does not answer yet: CrashLoopBackOff'
+    message: 'orders-c4mzq does not answer yet: CrashLoopBackOff; the wait ends when it is ready; if that takes minutes, check its pod and its log'
   - type: Degraded
     status: 'True'
     observedGeneration: 7

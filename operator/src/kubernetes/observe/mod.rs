@@ -12,6 +12,7 @@ mod last_exit;
 mod nodes;
 pub(super) mod participants;
 mod pod_events;
+mod ready_nodes;
 pub(super) mod remembered;
 pub(super) mod resize;
 mod unlabeled;
@@ -122,12 +123,14 @@ pub async fn observe(client: &Client, nodes: &NodeCache, intent: &Intent, home: 
     }
     let hosts = HostReader { client, nodes, objects: &objects, live: Some(intent) }.read(&mut unread).await;
     let followers = followers::read(client, &objects.pods, home.is_some()).await;
+    let ready_nodes = ready_nodes::read(client, &objects).await;
     let mut seen = read(objects, &hosts::zones(&hosts), identity, home);
     seen.observation.hosts = hosts;
     seen.observation.derive_node_states();
     seen.observation.drift.mislabeled = label_repairs.iter().map(|(object, _)| object.clone()).collect();
     seen.repairs.extend(label_repairs);
     seen.observation.followers.pods = followers;
+    seen.observation.ready_nodes = ready_nodes;
     seen.observation.unread = unread;
     seen
 }

@@ -14,7 +14,7 @@ use quorate_plan::{Intent, Pod};
 use serde_json::{Value, json};
 
 use super::hosts::{HostReader, zones};
-use super::{NodeCache, Objects, followers, observed_pod, pod_events};
+use super::{NodeCache, Objects, followers, observed_pod, pod_events, ready_nodes};
 use crate::platform::{LiveObjects, ObservedCluster};
 
 /// The conditions of a pod that change whenever a container crashes.
@@ -131,6 +131,7 @@ impl RememberedRead {
             }
         }
         followers::refresh(client, &cached.pods, &mut observed.followers.pods, true).await;
+        observed.ready_nodes = ready_nodes::read(client, cached).await;
         let mut unexplained = cached.sets.clone();
         unexplained.retain(|set| observed.records.iter().any(|r| r.name == set.name_any() && r.refused.is_none()));
         pod_events::read(client, identity, &unexplained, &cached.pods).await.is_empty()

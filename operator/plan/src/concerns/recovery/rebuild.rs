@@ -162,7 +162,10 @@ impl RebuildAttempt<'_> {
         self.request_uid.as_ref()?;
         match &self.inventory.seed_admission {
             SeedAdmission::Admitted => None,
-            SeedAdmission::Unchecked => Some(waiting("checking that a new member can be created".to_owned())),
+            SeedAdmission::Unchecked => Some(waiting(
+                "checking that a new member can be created; the recovery continues when the API server has answered"
+                    .to_owned(),
+            )),
             SeedAdmission::Refused(why) => Some(blocked(format!(
                 "Kubernetes would refuse the first member of the rebuilt cluster: {why}. Fix the quota or admission rule; the claims \
                  that earlier recoveries left behind count against a quota until you delete them"
@@ -190,7 +193,10 @@ impl RebuildAttempt<'_> {
             let pod = awaited.min_by_key(|pod| pod.ends_ms)?;
             let is_overdue = pod.ends_ms.is_some_and(|ends_ms| self.pass.now_ms > ends_ms);
             let hint = if is_overdue { format!("; {}", self.lost_hint(&pod.member)) } else { String::new() };
-            Some(waiting(format!("the pod of {} is terminating{hint}", pod.member)))
+            Some(waiting(format!(
+                "the pod of {} is terminating; the recovery continues when it is gone{hint}",
+                pod.member
+            )))
         }
     }
 
@@ -226,7 +232,10 @@ impl RebuildAttempt<'_> {
                     let is_overdue = found.is_some_and(|found| self.pass.now_ms >= found.created_ms + INSPECTION_MS);
                     let suspect = member.filter(|_| is_overdue);
                     let hint = suspect.map(|member| format!("; {}", self.lost_hint(&member))).unwrap_or_default();
-                    pending = Some(waiting(format!("inspecting {} ({state}){hint}", task.source.name())));
+                    pending = Some(waiting(format!(
+                        "inspecting {} ({state}); the recovery continues when that has finished{hint}",
+                        task.source.name()
+                    )));
                     continue;
                 }
                 Some(VolumeTaskState::Failed(error)) => Err(error),

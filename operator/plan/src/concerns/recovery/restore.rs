@@ -65,7 +65,9 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     let Some(source) = pass.cluster.seed_source() else { return delete_tasks(inventory, |_| true) };
     let task = VolumeTask::new(pass, source.clone(), Some(volume.record.clone()), &volume.uid);
     let restoring = |state: &str| {
-        Some(Decision::Wait(Waiting::Recovering { what: format!("restoring from {} ({state})", source.name()) }))
+        let what =
+            format!("restoring from {} ({state}); the first member starts when that has finished", source.name());
+        Some(Decision::Wait(Waiting::Recovering { what }))
     };
     let name = task.name.clone();
     let retrying = |error| failed(format!("{error}. Pod {name} retries; repair the source or name another one"));

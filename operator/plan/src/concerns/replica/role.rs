@@ -204,9 +204,9 @@ fn decide(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, verdict: RoleVerdict
 fn verdict(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> RoleVerdict {
     let Some(facts) = RoleFacts::of(pass, leader) else {
         return match &pass.cluster.replica {
-            Some(wanted) if wanted.role == ReplicaRole::Replica => {
-                RoleVerdict::Wait("the leader has not reported the cluster's role yet".to_owned())
-            }
+            Some(wanted) if wanted.role == ReplicaRole::Replica => RoleVerdict::Wait(
+                "spec.replica.role is applied once the leader has reported the cluster's role".to_owned(),
+            ),
             Some(_) | None => RoleVerdict::Settled,
         };
     };

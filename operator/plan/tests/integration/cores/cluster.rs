@@ -278,6 +278,7 @@ impl Cluster {
             deferred: Vec::new(),
             neighbours: None,
             inventory: None,
+            ready_nodes: Vec::new(),
             hosts: BTreeMap::new(),
             followers: Default::default(),
         }

@@ -13,6 +13,7 @@ mod hosts;
 mod recovery;
 mod replica;
 mod restored;
+mod surroundings;
 mod versions;
 mod writes;
 
@@ -341,6 +342,7 @@ impl Stage {
                 .or_else(|| self.change_edits(words))
                 .or_else(|| self.change_hosts(words))
                 .or_else(|| self.add_fault(words))
+                .or_else(|| self.change_surroundings(words))
                 .or_else(|| self.change_data(words))
                 .or_else(|| self.change_recovery(words))
                 .or_else(|| self.change_replica(words))?,
@@ -714,6 +716,8 @@ impl Stage {
     }
 
     fn plan(&self) -> String {
+        // Building the status checks it for contradictions.
+        self.next_status();
         let plan = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1"));
         let mut out = format!("{}\n", decision(&plan.next));
         // Skip the first line of the preview, which is the decision itself.
@@ -745,7 +749,11 @@ impl Stage {
             now_ms: NOW_MS,
             failure: None,
         };
-        status(input)
+        let status = status(input);
+        if let Some(contradiction) = crate::contradictions::contradiction(&status) {
+            panic!("{contradiction}");
+        }
+        status
     }
 
     fn status(&self) -> String {

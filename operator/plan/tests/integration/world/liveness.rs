@@ -84,6 +84,9 @@ impl World {
     }
 
     pub(super) fn check_status(&mut self, status: &ConsistentClusterStatus) {
+        if let Some(contradiction) = crate::contradictions::contradiction(status) {
+            self.violate(contradiction);
+        }
         let is = |kind: &str, wanted| status.condition(kind).is_some_and(|condition| condition.status == wanted);
         // A replica counts as ready although it rejects writes.
         let is_green =

@@ -588,6 +588,7 @@ impl World {
                 .collect(),
             neighbours: None,
             inventory: None,
+            ready_nodes: Vec::new(),
             hosts: self.hosts(),
             followers: self.followers_observed(),
         }
