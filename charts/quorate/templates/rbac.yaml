@@ -33,6 +33,10 @@ rules:
 - apiGroups: [""]
   resources: [nodes, persistentvolumes]
   verbs: [get]
+# To notice a new node for a learner that is in the wrong zone.
+- apiGroups: [""]
+  resources: [nodes]
+  verbs: [list]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -143,9 +143,9 @@ vocabulary! {
         /// The cluster is being deleted.
         Deleting [Progressing],
         /// The cluster is being created, empty or from a backup.
-        Bootstrapping [Progressing, Available, Writable, Degraded],
+        Bootstrapping [Progressing, Available, Writable, Degraded, StorageHealthy],
         /// The cluster is being rebuilt, or is resuming from retained volumes.
-        Recovering [Progressing, Available, Writable],
+        Recovering [Progressing, Available, Writable, StorageHealthy],
         /// No fault is known.
         AllCaughtUp [Degraded],
         /// A voter is down or behind, or there is no leader.

@@ -115,7 +115,7 @@ impl<'a> Pass<'a> {
     pub fn is_put_off(&mut self, step: &Step) -> bool {
         let Some(why) = self.recent_failure(step) else { return false };
         let waiting = Waiting::StepRefused { step: step.name(), why: why.to_owned() };
-        self.report.refused.insert(waiting.to_string());
+        self.report.refused.insert(format!("{}: {why}", step.name()));
         self.aside.push(waiting);
         self.leave_operation();
         true

@@ -74,6 +74,7 @@ async fn check_ports(site: &Cluster, outside: &Cluster) -> Result<()> {
     await_ports(site, "app.kubernetes.io/name=prometheus", &member, "2379 2382").await?;
     await_ports(site, "app.kubernetes.io/name=quorate-operator", &member, "2379").await?;
     await_ports(outside, "app.kubernetes.io/name=prometheus", &member, "").await?;
+    check_operator_port(outside, &spec).await?;
 
     let peers =
         json!([{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": outside.args.namespace}}}]);
@@ -82,11 +83,28 @@ async fn check_ports(site: &Cluster, outside: &Cluster) -> Result<()> {
     await_ports(site, "app=unrestricted", &member, "").await
 }
 
+/// Only Prometheus in the operator's own namespace may reach the operator's port.
+async fn check_operator_port(outside: &Cluster, probe_spec: &Value) -> Result<()> {
+    let mut home = Cluster { args: outside.args.clone(), api: outside.api.clone() };
+    home.args.namespace.clone_from(&outside.args.operator_namespace);
+    let selector = "--selector=app.kubernetes.io/name=quorate-operator";
+    let operator = home.mine(&["get", "pods", selector, "--output=jsonpath={.items[0].status.podIP}"]).await?;
+    home.apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": PROBE}, "spec": probe_spec})).await?;
+    let outcome = async {
+        await_ports(&home, "app.kubernetes.io/name=prometheus", &operator, "8080").await?;
+        await_ports(&home, "app.kubernetes.io/name=other", &operator, "").await?;
+        await_ports(outside, "app.kubernetes.io/name=prometheus", &operator, "").await
+    };
+    let outcome = outcome.await;
+    home.mine(&["delete", "pod", PROBE]).await?;
+    outcome
+}
+
 /// Labels the probe pod of a namespace, and waits until it can connect to exactly these ports of `host`.
 async fn await_ports(from: &Cluster, label: &str, host: &str, expected: &str) -> Result<()> {
     from.mine(&["label", "--overwrite", "pod", PROBE, label]).await?;
     let script =
-        format!("echo $(for port in 2379 2380 2381 2382; do nc -w 3 {host} $port -e true && echo $port; done)");
+        format!("echo $(for port in 2379 2380 2381 2382 8080; do nc -w 3 {host} $port -e true && echo $port; done)");
     let what = format!("a pod with {label} in {} to reach only the ports [{expected}]", from.args.namespace);
     poll::until(&what, LIMIT, POLL, async || {
         let open = from.mine(&["exec", PROBE, "--", "sh", "-c", &script]).await?;

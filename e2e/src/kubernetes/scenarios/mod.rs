@@ -7,6 +7,7 @@ mod common;
 mod concurrent_edits;
 mod conformance;
 mod control_plane;
+mod deleted_claims;
 mod disks;
 mod drift;
 mod edits;
@@ -189,6 +190,7 @@ pub const TABLE: &[Scenario] = &[
     more("scale_flip_at_once_leaves_nothing", |c| Box::pin(edits::scale_flip_at_once(c))),
     more("scale_1_7_3", |c| Box::pin(edits::scale_1_7_3(c))),
     blind(more("scale_to_zero_and_wake_keeps_cluster_id", |c| Box::pin(edits::sleep_and_wake(c)))),
+    by_plugin(blind(more("scale_to_zero_waits_for_deleted_claims", |c| Box::pin(deleted_claims::scaled_to_zero(c))))),
     more("scale_in_victim_is_leader", |c| Box::pin(concurrent_edits::leader_scaled_in(c))),
     more("scale_in_takes_the_member_that_is_down", |c| Box::pin(concurrent_edits::down_member_leaves_first(c))),
     more("scale_down_up_does_not_reuse_stale_pvc", |c| Box::pin(concurrent_edits::kept_volumes(c))),

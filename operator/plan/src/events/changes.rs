@@ -143,7 +143,7 @@ fn blocked_note(before: &ConsistentClusterStatus, pass: &EventInput<'_>) -> Opti
 }
 
 fn failure_note(before: &ConsistentClusterStatus, pass: &EventInput<'_>) -> Option<EventDraft> {
-    let failure = pass.failure.as_ref().or(pass.plan.report.refused.first())?;
+    let failure = pass.failure.as_ref()?;
     let known = before.condition("Ready").is_some_and(|c| c.reason == "ReconcileFailed");
     (!known).then(|| EventDraft::new(EventReason::ReconcileFailed, failure))
 }

@@ -25,6 +25,9 @@ pub struct Plan {
 /// The maximum number of steps in `status.plan`, which keeps the status small.
 pub const UPCOMING_MAX: usize = 16;
 
+/// Says when a refused step is tried again.
+pub(crate) const RETRY_NOTE: &str = "the operator retries at least once a minute";
+
 /// Outcome of planning. `Wait` and `Blocked` are not errors: both are shown as conditions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
@@ -310,7 +313,7 @@ impl Waiting {
                 )
             }
             Waiting::DataAtRisk { member } => {
-                write!(f, "{member} is not taken down until it has been replaced, because that would destroy its data")
+                write!(f, "{member} is not taken down, because that would destroy its data")
             }
             Waiting::LinkDown { member, why } => write!(f, "{member} is not taken down: {why}"),
             Waiting::CheckpointDamaged { member } => write!(f, "{member} is not restarted: its checkpoint is damaged"),
@@ -366,6 +369,9 @@ impl Waiting {
             Waiting::NoMargin { .. } | Waiting::QuorumAtRisk { .. } => {
                 "bring back the voters that are down, or wait until they have caught up".to_owned()
             }
+            Waiting::DataAtRisk { .. } => {
+                "the wait ends when it has been replaced; see the condition StorageHealthy".to_owned()
+            }
             Waiting::LinkDown { .. } => "repair the link that status.findings names".to_owned(),
             Waiting::CheckpointDamaged { .. } => {
                 "it is restarted once it has written a new one; if it cannot, see status.findings".to_owned()
@@ -393,7 +399,7 @@ impl Waiting {
             Waiting::RecordDeleting { .. } => {
                 "that finishes once its pod and its volume are gone and no finalizer holds it".to_owned()
             }
-            Waiting::StepRefused { .. } => "the operator retries at least once a minute".to_owned(),
+            Waiting::StepRefused { .. } => RETRY_NOTE.to_owned(),
             Waiting::TransactionsOpen { left_ms, .. } => format!(
                 "transactions end by themselves while all participants answer. `kubectl quorate tx list` shows them, and \
                  `kubectl quorate tx resolve` ends one. After {} s more, the members are stopped anyway",

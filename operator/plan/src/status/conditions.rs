@@ -4,8 +4,8 @@ use quorate_api::units::counted_as;
 use quorate_api::{Condition, ConditionReason as Reason, ConditionStatus, ConditionType, units};
 use quorate_member::health::IN_DOUBT_MS_MAX;
 
-use super::deleted_claims::deleted_claims;
 use super::availability::{available, creation, is_being_created, not_led};
+use super::deleted_claims::deleted_claims;
 use super::progress::{progressing, stalled};
 use super::storage::storage_healthy;
 use super::tls::{certificate_fault, tls_ready};
@@ -26,9 +26,12 @@ const AUDIT_AGE_MS_MAX: u64 = 300_000;
 fn asleep(view: &ClusterView<'_>, has_authentication: bool) -> [(ConditionType, ConditionText); 14] {
     const WHY: Reason = Reason::ScaledToZero;
     let lost = view.records.values().filter(|record| view.is_lost(record));
-    let volumes = match Vec::from_iter(lost.map(|record| record.name.as_str())).join(", ") {
-        names if names.is_empty() => "their volumes are kept".to_owned(),
-        names => format!("these members have lost their volumes: {names}"),
+    let (leaving, staying): (Vec<&MemberRecord>, Vec<_>) = lost.partition(|record| record.retirement.is_some());
+    let names = Vec::from_iter(staying.iter().map(|record| record.name.as_str())).join(", ");
+    let volumes = match (staying.is_empty(), leaving.is_empty()) {
+        (true, true) => "their volumes are kept".to_owned(),
+        (true, false) => "only members that are being removed have no volume".to_owned(),
+        (false, _) => format!("these members have lost their volumes: {names}"),
     };
     let none = &format!("all members are stopped because spec.replicas is 0; {volumes}");
     let pending =

@@ -33,7 +33,7 @@ use crate::model::intent::Intent;
 use crate::model::member::{MemberId, MemberRecord, Pod};
 use crate::model::member_report::{ConfigMember, MemberReport, Role, number};
 use crate::model::observation::Observation;
-use crate::model::report::{Plan, Waiting};
+use crate::model::report::{Plan, RETRY_NOTE, Waiting};
 use crate::participants::{FoundParticipant, Standing, participant_hashes, participants};
 use crate::topology::{VoterPlace, survives};
 use crate::view::{ClusterView, ConfirmedLeader, EVIDENCE_AGE_MS_MAX, quorum};
@@ -136,7 +136,7 @@ impl<'a> StatusFacts<'a> {
     fn failure(&self) -> Option<String> {
         let postponed = self.input.plan.report.refused.iter().map(String::as_str);
         let all: BTreeSet<&str> = postponed.chain(self.input.failure).collect();
-        (!all.is_empty()).then(|| Vec::from_iter(all).join("; "))
+        (!all.is_empty()).then(|| format!("{}; {RETRY_NOTE}", Vec::from_iter(all).join("; ")))
     }
 
     fn fresh_reports(&self) -> impl Iterator<Item = &'a MemberReport> {

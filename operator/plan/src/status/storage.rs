@@ -2,6 +2,7 @@
 
 use quorate_api::ConditionReason as Reason;
 
+use super::availability::{creation, is_being_created};
 use super::deleted_claims::deleted_claims;
 use super::{ConditionText, StatusFacts, no, unknown, yes};
 use crate::model::intent::Intent;
@@ -38,6 +39,10 @@ pub(super) fn storage_healthy(facts: &StatusFacts<'_>) -> ConditionText {
     match (facts.fresh_reports().next(), shortfall) {
         (Some(_), Some((reason, shortfall))) => yes(reason, shortfall),
         (Some(_), None) => yes(Reason::Healthy, "every member that answers has free disk space and an undamaged log"),
+        (None, _) if is_being_created(facts) => {
+            let (reason, message) = creation(facts);
+            unknown(reason, message)
+        }
         (None, _) => unknown(Reason::Unreachable, "no member answers the operator"),
     }
 }

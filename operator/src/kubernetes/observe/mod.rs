@@ -42,8 +42,8 @@ use serde::{Deserialize, Serialize};
 
 use super::client::request::timed;
 use super::drift::managed;
-use super::messages::{MessageCause, has_cause, pod_refusal};
 use super::drift::pods::command_change;
+use super::messages::{MessageCause, has_cause, pod_refusal};
 use super::render::objects::{ADMIN_PORT, LeaderEndpoint};
 use super::render::{network, objects, pod};
 use crate::platform::{LiveObjects, ObservedCluster, RenamedRevision, TerminatingPod};

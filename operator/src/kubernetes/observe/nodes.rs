@@ -30,7 +30,7 @@ pub(super) struct ObservedNode {
 }
 
 impl ObservedNode {
-    fn of(node: Node) -> ObservedNode {
+    pub fn of(node: Node) -> ObservedNode {
         let spec = node.spec.unwrap_or_default();
         // The taint of a cordoned node follows the field with a delay.
         let cordon = (spec.unschedulable == Some(true)).then(NodeTaint::cordon);

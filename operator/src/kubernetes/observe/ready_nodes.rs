@@ -3,12 +3,11 @@
 use k8s_openapi::api::core::v1::Node;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
-use quorate_api::ResourceAmounts;
-use quorate_plan::host::{ComputeAmounts, MemberHost, TAINT_CORDONED};
+use quorate_plan::host::MemberHost;
 use quorate_plan::observation::ReadyNode;
 
 use super::Objects;
-use super::resize::cpu_and_memory;
+use super::nodes::ObservedNode;
 use crate::kubernetes::client::request::timed;
 
 /// Nodes are read in pages of this size, because a Node object can have tens of kilobytes.
@@ -37,18 +36,8 @@ pub(super) async fn read(client: &Client, objects: &Objects) -> Vec<ReadyNode> {
 fn ready_node(node: &Node) -> Option<ReadyNode> {
     let status = node.status.as_ref().filter(|_| node.metadata.deletion_timestamp.is_none())?;
     let ready = status.conditions.iter().flatten().find(|found| found.type_ == "Ready" && found.status == "True")?;
-    let spec = node.spec.clone().unwrap_or_default();
-    // The taint of a cordoned node follows the field with a delay.
-    let cordon = (spec.unschedulable == Some(true)).then(|| (TAINT_CORDONED.to_owned(), String::new()));
-    let taints = spec.taints.into_iter().flatten().filter(|taint| taint.effect != "PreferNoSchedule");
-    let amounts = |list| ComputeAmounts::requested(&cpu_and_memory(Some(list)), &ResourceAmounts::default());
-    let host = MemberHost {
-        node: node.name_any(),
-        labels: Some(node.labels().clone()),
-        taints: taints.map(|taint| (taint.key, taint.value.unwrap_or_default())).chain(cordon).collect(),
-        capacity: status.allocatable.as_ref().map(amounts),
-        ..MemberHost::default()
-    };
+    let ObservedNode { labels, taints, allocatable, .. } = ObservedNode::of(node.clone());
+    let host = MemberHost { node: node.name_any(), labels, taints, capacity: allocatable, ..MemberHost::default() };
     let ready_ms = ready.last_transition_time.as_ref().map_or(0, |time| time.0.as_millisecond().cast_unsigned());
     Some(ReadyNode { host, ready_ms })
 }

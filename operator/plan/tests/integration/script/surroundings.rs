@@ -1,8 +1,8 @@
 //! Script commands for nodes without a member, and for the certificates that members present.
 
-use quorate_api::FailureDomainKey;
+use quorate_api::{FailureDomainKey, TaintEffect};
 use quorate_plan::TlsReport;
-use quorate_plan::host::MemberHost;
+use quorate_plan::host::{MemberHost, NodeTaint};
 use quorate_plan::observation::ReadyNode;
 
 use super::{NOW_MS, Stage, full, value};
@@ -18,7 +18,11 @@ impl Stage {
                 let host = MemberHost {
                     node: name.to_owned(),
                     labels: Some(zone.into_iter().collect()),
-                    taints: Vec::from_iter(value(rest, "taint").map(|key| (key.to_owned(), String::new()))),
+                    taints: Vec::from_iter(value(rest, "taint").map(|key| NodeTaint {
+                        key: key.to_owned(),
+                        value: String::new(),
+                        effect: TaintEffect::NoSchedule,
+                    })),
                     ..MemberHost::default()
                 };
                 let ready_ms = NOW_MS - value(rest, "for")?.parse::<u64>().ok()? * 1_000;

@@ -43,6 +43,7 @@ const WARNINGS: &[(&str, &str)] = &[
     ("template_refused_of_two_reverts", "QuorumLost WritesRefused"),
     ("refused_canary_heals_beside_a_silent_member", "UpgradePaused QuorumLost WritesRefused"),
     ("bad_canary_heals_beside_a_silent_member_of_five", "UpgradePaused"),
+    ("claims_deleted_under_all_members", "StorageUnhealthy"),
     ("learner_that_comes_on_is_never_thrown_away", "Stalled"),
     ("upgrade_waits_for_margin", "UpgradePaused"),
     ("two_silent_of_three_are_waited_for", "QuorumLost WritesRefused"),

@@ -1,0 +1,56 @@
+//! Deletes all claims while they are in use, and then scales the cluster to zero.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+use super::common::{claims, names, pods, ready_reason, reason_of, volumes, warning};
+use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, text};
+use crate::poll;
+
+/// The status must report a deleted claim within this time.
+const REPORT_LIMIT: Duration = Duration::from_secs(10);
+
+/// The status must warn at once, the members must be replaced before they stop, and no key may be lost.
+pub async fn scaled_to_zero(cluster: &Cluster) -> Result<String> {
+    cluster.etcdctl(&["put", "deleted-claims", "kept"]).await?;
+    let members = names(cluster).await?;
+    let since = Instant::now();
+    cluster.mine(&["delete", "pvc", "-l", &format!("quorate.dev/cluster={NAME}"), "--wait=false"]).await?;
+    cluster.scale(0).await?;
+    poll::until("the status to name every member", LIMIT, POLL, async || {
+        let message = reason_of(cluster, NAME, "StorageHealthy", "ClaimDeleted").await?;
+        ensure!(members.iter().all(|member| message.contains(member)), "{message}");
+        Ok(())
+    })
+    .await?;
+    let reported = since.elapsed();
+    ensure!(reported < REPORT_LIMIT, "the deleted claims were reported after {reported:?}");
+    check_warnings(cluster).await?;
+    // Three replacements take longer than the limit of one wait.
+    poll::until("all members to stop", LIMIT * 3, POLL, async || {
+        ensure!(pods(cluster).await?.is_empty(), "a member still runs");
+        Ok(())
+    })
+    .await?;
+    let ready = ready_reason(cluster, NAME, "ScaledToZero").await?;
+    let kept = Vec::from_iter(claims(cluster, NAME).await?.iter().map(|claim| text(claim, "/metadata/name")));
+    ensure!(kept.len() >= 3, "only the claims {kept:?} are left: {ready}");
+    cluster.scale(3).await?;
+    cluster.ready(3).await?;
+    volumes(cluster, 3).await?;
+    let value = cluster.etcdctl(&["get", "deleted-claims", "--print-value-only"]).await?;
+    ensure!(value.trim() == "kept", "the key has the value {value:?}");
+    Ok(format!("reported after {:.1} s; {ready}", reported.as_secs_f64()))
+}
+
+/// Checks that the margin, the budget, the Events and the plugin all reflect the deleted claims.
+async fn check_warnings(cluster: &Cluster) -> Result<()> {
+    let quorum = cluster.status().await?["quorum"].clone();
+    ensure!(quorum["tolerates"] == 0, "{quorum}");
+    let screen = cluster.plugin(&["status", NAME]).await?;
+    ensure!(screen.lines().any(|line| line.starts_with("DANGER") && line.contains("Retain")), "{screen}");
+    reason_of(cluster, NAME, "Stalled", "UnsafeEdit").await?;
+    reason_of(cluster, NAME, "DrainBlocked", "ClaimDeleted").await?;
+    warning(cluster, &format!("involvedObject.name={NAME}"), "StorageUnhealthy").await.map(drop)
+}
