@@ -28,7 +28,8 @@ fn min_available(pass: &Pass<'_>, current: Option<u32>) -> Option<u32> {
         // A voter that is marked for removal is no longer covered by the budget.
         let covers_deleted_claim =
             pass.view.voters_with_deleted_claims().iter().any(|voter| voter.retirement.is_none());
-        let floor = Some(budget_floor(voters + usize::from(gains_voter || covers_deleted_claim)));
+        let every_voter = u32::try_from(voters).ok().filter(|_| covers_deleted_claim);
+        let floor = Some(budget_floor(voters + usize::from(gains_voter))).max(every_voter);
         // Do not lower the disruption budget's `minAvailable` during a membership change, because the uncommitted
         // change may be a promotion.
         return if leader.is_changing() { floor.max(current) } else { floor };

@@ -75,8 +75,9 @@ pub(crate) fn pending_loss(
     record: &MemberRecord,
 ) -> Option<RetireReason> {
     let votes = record.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
+    let is_heard = record.pod.is_some() && record.member_id.is_some_and(|id| leader.is_reachable(id));
     let serves =
-        pass.view.report(record).is_some_and(|report| report.fault.is_empty()) && !ClusterView::is_ending(record);
+        pass.view.report(record).map_or(is_heard, |report| report.fault.is_empty()) && !ClusterView::is_ending(record);
     if !(votes && serves) {
         return None;
     }

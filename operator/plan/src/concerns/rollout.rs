@@ -203,10 +203,11 @@ fn heal(pass: &mut Pass<'_>, members: &[&MemberRecord], works: bool) -> Next {
     let is_taken_back = |r: &MemberRecord| r.template_hash != pass.template_hash && runs(r, &pass.template_hash);
     let is_down = |r: &MemberRecord| r.running == Running::Started && pass.view.is_idle(r);
     let may = |r: &&&MemberRecord| is_taken_back(r) || (works && is_down(r) && obstacle(pass, r).is_none());
-    let healed = members.iter().filter(may).find_map(|r| Some((&r.name, fix_template(pass, r)?)));
-    healed.map(|(member, decision)| {
+    let due: Vec<_> = members.iter().filter(may).filter_map(|r| Some((&r.name, fix_template(pass, r)?))).collect();
+    due.into_iter().find_map(|(member, decision)| {
+        let Decision::Act(step) = decision else { return None };
         pass.operate(Operation::Upgrade, Some(member));
-        decision
+        pass.attempt(step)
     })
 }
 
@@ -215,7 +216,9 @@ fn heal(pass: &mut Pass<'_>, members: &[&MemberRecord], works: bool) -> Next {
 /// is unreachable now.
 pub(crate) fn heal_without_leader(pass: &mut Pass<'_>) -> Next {
     let stays = |r: &&MemberRecord| r.retirement.is_none() || is_needed_to_wake(pass, r);
-    let members: Vec<_> = pass.records().into_iter().filter(stays).collect();
+    // A member whose claim was deleted cannot be restarted, so the others must not wait for it.
+    let members: Vec<_> =
+        pass.records().into_iter().filter(stays).filter(|r| !pass.view.has_deleted_claim(r)).collect();
     let wanted = &pass.template_hash;
     let is_silent = |r: &MemberRecord| pass.view.report(r).is_none();
     let came_up = |r: &MemberRecord| !is_silent(r) || r.pod.as_ref().is_some_and(|pod| pod.has_started);

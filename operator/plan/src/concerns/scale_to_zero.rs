@@ -35,7 +35,12 @@ pub(crate) fn scale_to_zero(pass: &mut Pass<'_>) -> Next {
             return Some(Decision::Wait(waiting));
         }
     }
-    let next = pass.records().into_iter().filter(|r| is_to_stop(r)).min_by_key(|r| stop_rank(pass, r));
+    // A member whose claim was deleted comes first, so that no other member stops while this one must keep running.
+    let next = pass
+        .records()
+        .into_iter()
+        .filter(|r| is_to_stop(r))
+        .min_by_key(|r| (!pass.view.has_deleted_claim(r), stop_rank(pass, r)));
     if let Some(record) = next {
         pass.operate(Operation::ScaleToZero, Some(&record.name));
         return stop(record);

@@ -11,7 +11,7 @@ use quorate_findings::FindingReason;
 
 use super::links::needed_as_link;
 use super::node_fit::{closed_node, unsuitable_node};
-use crate::model::member::{Deletion, MemberRecord, StartAs, Termination};
+use crate::model::member::{Deletion, MemberRecord, RetireReason, StartAs, Termination};
 use crate::model::report::{Blocked, Waiting};
 use crate::model::step::recovery::RecoveryStep;
 use crate::model::step::{ObjectStep, Step};
@@ -47,8 +47,14 @@ pub(crate) fn objection(pass: &Pass<'_>, step: &Step) -> Option<Waiting> {
         }
         ObjectStep::DeleteVolume { volume } => {
             let owner = record(names::record_of_volume(&volume.name))?;
-            let holds_data = owner.start == Some(StartAs::Member) && pass.view.may_vote(owner);
-            holds_data.then(|| Waiting::DataAtRisk { member: owner.name.clone() })
+            is_volume_needed(pass, owner).then(|| Waiting::DataAtRisk { member: owner.name.clone() })
+        }
+        // A marked voter leaves the disruption budget at once, although its replacement has no data yet.
+        ObjectStep::MarkRetiring {
+            record: at, reason: RetireReason::Requested | RetireReason::VolumeChange, ..
+        } => {
+            let owner = record(&at.name).filter(|owner| pass.view.may_vote(owner))?;
+            pass.view.has_deleted_claim(owner).then(|| Waiting::DataAtRisk { member: owner.name.clone() })
         }
         _ => None,
     }
@@ -69,6 +75,13 @@ pub(crate) fn stop_objection(pass: &Pass<'_>, record: &MemberRecord, downtime: D
     let Some(leader) = pass.view.leader else { return without_leader(pass, record) };
     let of_quorum = quorum_objection(pass, leader, record, downtime);
     of_quorum.or_else(|| next_pod_objection(pass, record).filter(|_| downtime == Downtime::Restart))
+}
+
+/// Whether the member's volume belongs to a voter, or is the only volume with data that would outlast the voters' pods.
+fn is_volume_needed(pass: &Pass<'_>, record: &MemberRecord) -> bool {
+    let was_voter = record.retirement.as_ref().is_some_and(|mark| mark.reason != RetireReason::Abandoned);
+    let is_last = was_voter && pass.view.lasting_copies() == 0;
+    record.start == Some(StartAs::Member) && (pass.view.may_vote(record) || is_last)
 }
 
 /// Whether the user has asked for an outage, by scaling to zero or by requesting a recovery.
@@ -111,7 +124,10 @@ fn quorum_objection(
     downtime: Downtime,
 ) -> Option<Waiting> {
     let voters = leader.voters().count();
-    let caught_up = leader.caught_up_count();
+    // The disruption budget does not cover a voter that is marked for removal, so a drain may stop it at any time.
+    let is_leaving = |id| pass.record_of(id).is_some_and(|voter| voter.retirement.is_some());
+    let dependable = leader.voters().filter(|voter| record.retirement.is_some() || !is_leaving(voter.id));
+    let caught_up = dependable.filter(|voter| leader.is_caught_up(voter.id)).count();
     let is_counted = record.member_id.is_some_and(|id| leader.is_caught_up(id));
     let needed = match (is_counted, downtime) {
         (false, Downtime::Restart) if pass.view.is_idle(record) => 0,

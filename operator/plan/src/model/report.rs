@@ -595,7 +595,7 @@ impl fmt::Display for Blocked {
             Blocked::QuorumLost { on_deleted_claims, .. } if !on_deleted_claims.is_empty() => write!(
                 f,
                 "too few voters have a lasting volume for a quorum, but the deleted claims of these members still hold data: {}. \
-                 Save it as the condition StorageHealthy describes, and then run `kubectl quorate recover`",
+                 Save and recover it as the condition StorageHealthy describes",
                 on_deleted_claims.join(", ")
             ),
             Blocked::QuorumLost { with_disk, quorum, .. } => write!(

@@ -4,6 +4,7 @@ use quorate_api::names;
 
 use super::StatusFacts;
 use crate::model::intent::Intent;
+use crate::model::report::{Blocked, Decision};
 
 /// Returns the message for the reason `ClaimDeleted`, or `None` if no voter's claim was deleted.
 pub(super) fn deleted_claims(facts: &StatusFacts<'_>) -> Option<String> {
@@ -40,7 +41,15 @@ fn remedy(facts: &StatusFacts<'_>, members: &[&str]) -> String {
         None => format!(" --member {} --consistency eventual", newest_copy(facts, members)),
     };
     let afterwards = match facts.input.intent {
-        _ if facts.leader.is_none() => "If no leader returns, run `kubectl quorate recover`",
+        _ if facts.leader.is_none() => {
+            "If no leader returns, copy the backup to a claim, and run `kubectl quorate recover` with --backup-claim"
+        }
+        _ if matches!(facts.input.plan.next, Decision::Blocked(Blocked::UnsupportedVersion { .. })) => {
+            "The operator replaces no member of a cluster with this version"
+        }
+        Intent::Run(cluster) if cluster.replicas == 0 => {
+            "Raise spec.replicas, so that the operator can replace such members"
+        }
         Intent::Run(cluster) if !cluster.paused => "The operator replaces such members one at a time",
         _ => "The operator replaces such members once the spec is valid and not paused",
     };

@@ -7,8 +7,8 @@ use quorate_api::{DataOrigin, StoredIdentity, names};
 
 use super::claim_annotations::missing_choice;
 use crate::model::intent::ValidatedCluster;
-use crate::model::inventory::{ClaimProvenance, FoundClaim, NamespaceInventory, ObjectGroup, ObjectOwner};
-use crate::model::member::{Deletion, StartAs};
+use crate::model::inventory::{ClaimProvenance, FoundClaim, FoundRecord, NamespaceInventory, ObjectGroup, ObjectOwner};
+use crate::model::member::{Deletion, StartAs, Termination};
 use crate::model::observation::Observation;
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
 use crate::model::step::recovery::RecoveryStep;
@@ -64,7 +64,8 @@ fn settle_identity(cluster: &ValidatedCluster, observed: &Observation) -> Next {
     }
     let own = cluster.identity.group();
     let mut lineages = BTreeMap::<&str, Vec<&FoundClaim>>::new();
-    for claim in inventory.surviving_claims().filter(|claim| claim.group != own) {
+    let serving = inventory.claims.iter().filter(|claim| serves_although_deleted(inventory, claim));
+    for claim in inventory.surviving_claims().chain(serving).filter(|claim| claim.group != own) {
         lineages.entry(&claim.group.lineage).or_default().push(claim);
     }
     let chosen = match (cluster.adopt.as_deref(), lineages.len()) {
@@ -77,6 +78,16 @@ fn settle_identity(cluster: &ValidatedCluster, observed: &Observation) -> Next {
         Some(claims) => adopt_volumes(cluster, inventory, claims),
         None => Some(Decision::Blocked(Blocked::AdoptionAmbiguous { choices: choices(&lineages) })),
     }
+}
+
+/// Whether the claim was deleted, but an orphaned member still runs on it. Such a member may hold the only copy of the
+/// data, so it is adopted like any other, and then replaced.
+fn serves_although_deleted(inventory: &NamespaceInventory, claim: &FoundClaim) -> bool {
+    let member = &claim.volume.record;
+    let is_orphaned = |found: &FoundRecord| found.owner == ObjectOwner::Absent && found.deletion == Deletion::No;
+    claim.volume.deletion == Deletion::Requested
+        && inventory.records.iter().any(|found| found.record.name == *member && is_orphaned(found))
+        && inventory.pods.iter().any(|pod| pod.member == *member && pod.termination == Termination::No)
 }
 
 /// Finds the cluster's actual identity from the objects that the cluster owns, if the identity annotation is outdated.

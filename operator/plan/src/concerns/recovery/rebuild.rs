@@ -132,7 +132,8 @@ impl RebuildAttempt<'_> {
             if view.may_vote(record) && view.has_deleted_claim(record) {
                 return Some(blocked(format!(
                     "stopping {member} would destroy its data, because its volume claim was deleted. Save the data with \
-                     `kubectl quorate backup --member {member} --consistency eventual`, then repeat with `--lost {member}`"
+                     `kubectl quorate backup --member {member} --consistency eventual`, copy the file to a claim, and \
+                     repeat with `--backup-claim CLAIM --lost {member}`"
                 )));
             }
             let may_serve = report.is_none() && record.pod.as_ref().is_some_and(Pod::is_behind_service);

@@ -43,6 +43,7 @@ impl Stage {
                 self.spec = serde_json::from_value(spec).ok()?;
             }
             ["status-written"] => self.stored = Some(self.next_status()),
+            ["no-report", name] => self.observed.reports.retain(|report| report.record != full(name)),
             ["status-lost"] => self.stored = None,
             ["on-kubernetes"] => self.observed.objects.enforces_limits = true,
             ["all-stopped"] => {
