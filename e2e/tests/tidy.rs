@@ -106,7 +106,7 @@ fn the_data_directory_is_accessed_only_through_a_volume() {
         "read_dir",
     ];
     // Tests, and the code for certificates, keys, settings, logs, sockets, file modes and the kernel's statistics.
-    const OTHER_FILES: [&str; 11] = [
+    const OTHER_FILES: [&str; 12] = [
         "tests.rs",
         "/fuzzing.rs",
         "/tls/",
@@ -115,6 +115,7 @@ fn the_data_directory_is_accessed_only_through_a_volume() {
         "/system/log_file.rs",
         "/system/memory",
         "/startup/logging.rs",
+        "/startup/termination_log.rs",
         "/startup/listen.rs",
         "/startup/permissions.rs",
         "/monitoring/metrics.rs",

@@ -19,6 +19,7 @@ mod issuer;
 mod lasting;
 mod manual;
 mod manual_requests;
+mod misplaced_learner;
 mod nodes;
 mod obstacles;
 mod operators;
@@ -127,6 +128,7 @@ pub const TABLE: &[Scenario] = &[
     on_nodes("production_example_is_restored_under_another_name", |c| Box::pin(repositories::production_restored(c))),
     on_nodes("restore_from_an_empty_folder_names_the_others", |c| Box::pin(repositories::wrong_folder(c))),
     more("cause_cordoned_node_is_named", |c| Box::pin(causes::cordoned(c))),
+    more("misplaced_learner_is_retried_when_its_zone_returns", |c| Box::pin(misplaced_learner::retried(c))),
     more("cause_dns_failure_is_named", |c| Box::pin(causes::dns_down(c))),
     blind(on_nodes("endpoints_survive_a_silent_node_and_a_replacement", |c| Box::pin(causes::endpoints(c)))),
     by_plugin(more("user_of_another_namespace_stays_within_its_grant", |c| Box::pin(users::granted::run(c)))),

@@ -54,7 +54,7 @@ struct Joiner<'a> {
 /// Returns a node on which a new learner could replace an outgoing voter without giving a failure domain a majority.
 ///
 /// The scheduler has passed over a node that was ready before it placed `learner`. That node may have been cordoned,
-/// but it may also be full, so it counts only after `RESTART_MS_MAX`. This limits how often the data is copied in vain.
+/// but it may also be full, so it counts only after `RESTART_MS_MAX`. This limits how often the data is copied again.
 pub(crate) fn better_node<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>, learner: &MemberRecord) -> Option<&'a str> {
     let id = learner.member_id?;
     let pod = learner.pod.as_ref()?;
