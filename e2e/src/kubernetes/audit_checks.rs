@@ -104,7 +104,9 @@ async fn rights(cluster: &Cluster) -> Result<String> {
     let is_partial = cluster.args.selection.is_partial();
     let mut faults = rbac::faults(&granted, &used, &rbac::EXCUSED);
     if !is_partial {
-        faults.extend(rbac::unused(&granted, &used, &rbac::EXCUSED));
+        let mut excused = rbac::EXCUSED.to_vec();
+        excused.extend((!cluster.args.all).then_some(rbac::USED_WITH_ALL));
+        faults.extend(rbac::unused(&granted, &used, &excused));
     }
     if !faults.is_empty() {
         bail!("{}", faults.join("; "));

@@ -20,6 +20,8 @@ pub const EXCUSED: [((&str, &str, &str), &str); 4] = [
     (("discovery.k8s.io", "endpointslices", "delete"), FOR_OWNERS),
     (("cert-manager.io", "certificates", "delete"), FOR_OWNERS),
 ];
+/// A permission that only a run with `--all` exercises, because its scenario takes minutes.
+pub const USED_WITH_ALL: ((&str, &str, &str), &str) = (("", "nodes", "list"), "needed only for a misplaced learner");
 const FOR_OWNERS: &str = "checked by the owner-reference admission plugin when the operator changes an owner";
 
 /// The permissions that the given Roles and ClusterRoles grant.
