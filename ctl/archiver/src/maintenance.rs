@@ -23,6 +23,8 @@ use crate::status::ArchiverActivity;
 
 /// Between complete listings, the start and end of the restore window are checked once in this many scans.
 const SCANS_PER_END_CHECK: u32 = 10;
+/// The longest pause between two successful checks for missing confirmations.
+const CONFIRMATION_PAUSE_MAX: Duration = Duration::from_hours(1);
 /// An upper bound for what encoding and encryption add to a part.
 const FRAMING_BYTES: usize = 128;
 
@@ -70,7 +72,21 @@ impl TimelineWriter<'_> {
                 is_copied = archiver.report(ArchiverActivity::Registers, self.copy_registers(&copied).await).is_some();
             }
         };
-        tokio::join!(registers, self.maintain_bases(&copied));
+        tokio::join!(registers, self.maintain_bases(&copied), self.maintain_confirmations());
+    }
+
+    /// Keeps writing the missing confirmations of a restored history, with growing pauses. The attempt at the start of
+    /// the timeline may have failed, or may have rested on a listing that omitted a predecessor. A failure is not an
+    /// error of the archiver: `check_histories` warns for as long as a confirmation is missing.
+    async fn maintain_confirmations(&self) {
+        let (archiver, history) = (self.archiver, self.folder.history);
+        let mut pause = RETRY_PAUSE;
+        while history.is_restored() && self.pause(pause).await {
+            let own_since = archiver.source.own_since(history);
+            let written =
+                archiver.repository.write_missing_confirmations(history, own_since, &archiver.succession).await;
+            pause = (2 * pause).min(if written.is_ok() { CONFIRMATION_PAUSE_MAX } else { archiver.options.scan_every });
+        }
     }
 
     async fn maintain_bases(&self, copied: &RegisterCopy) {

@@ -36,7 +36,7 @@ impl HistoryId {
         HistoryId { dataset_id: origin.dataset_id, incarnation: origin.incarnation, cluster_id: origin.cluster_id }
     }
 
-    pub(crate) fn is_restored(self) -> bool {
+    pub fn is_restored(self) -> bool {
         self.incarnation > 1
     }
 

@@ -11,7 +11,7 @@ use quorate_archive::{ArchiveError, ArchiveEvidence, ArchiveObjectKind, ArchiveW
 use crate::clock;
 use crate::common_cut::common_cut;
 use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound, LogGap, TargetOutsideWindow};
-use crate::error::Result;
+use crate::error::{RepositoryError, Result};
 use crate::history::{HistoryId, HistoryWindow};
 use crate::inventory::{Inventory, StoredBackup};
 use crate::manifest::{BackupManifest, BackupName};
@@ -58,6 +58,8 @@ pub struct RestorePoints {
     pub(crate) archives: BTreeMap<HistoryId, ArchiveEvidence>,
     /// Why a part of each archive cannot be read.
     unreadable: BTreeMap<HistoryId, String>,
+    /// The first damage that was found in each archive while these points were collected.
+    damage: BTreeMap<HistoryId, RepositoryError>,
 }
 
 impl RestorePoint<'_> {
@@ -137,6 +139,10 @@ impl RestorePoints {
                 let parts = if name.kind == ArchiveObjectKind::Base { " or one of its parts" } else { "" };
                 format!("in the log archive of {history}, {name}{parts} was found damaged: if it has been recovered, run `quoratectl backup verify`")
             }));
+            // Comparing timelines and backups reads objects that no replay needs, and that may have no record of damage.
+            let unlisted = self.damage.get(history).filter(|_| assessment.damaged.is_empty());
+            warnings
+                .extend(unlisted.map(|error| format!("the log archive of {history} has a damaged object: {error}")));
             warnings.extend(assessment.blocker_to_latest().map(|error| {
                 format!("the latest state cannot be restored from the log archive of {history}: {error}")
             }));
@@ -334,6 +340,7 @@ impl Repository {
             } else {
                 points.add_archive(history, folder.evidence_beside(&points.inventory).await?);
             }
+            points.damage.extend(Some(history).zip(folder.first_damage.get().cloned()));
         }
         Ok(points)
     }

@@ -33,6 +33,7 @@ use crate::service::{RequestSigner, StorageService};
 pub use deletion::RefusedDeletions;
 pub(crate) use directory::directory_id;
 pub use pages::LISTING_PAGE;
+pub(crate) use reads::missing;
 pub(crate) use responses::CheckedResponses;
 
 /// The maximum number of concurrent requests for small objects.

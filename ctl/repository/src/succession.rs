@@ -136,6 +136,18 @@ impl Repository {
         Ok(())
     }
 
+    /// Writes the confirmations of `history` that are still missing. Success does not show that none is missing
+    /// afterwards, because a listing can omit a predecessor.
+    pub async fn write_missing_confirmations(
+        &self,
+        history: HistoryId,
+        own_since: u64,
+        claim: &SuccessionClaim,
+    ) -> Result<()> {
+        let known = self.read_markers(history).await?;
+        self.write_confirmations(history, &known, |old| claim.says_replaces(history, own_since, old)).await
+    }
+
     /// Marks `history` as the successor of each history that `is_replaced` selects, and of everything that those have
     /// replaced. Skips the markers in `known`.
     async fn write_confirmations(
@@ -176,10 +188,7 @@ impl Repository {
                 return refuse("replaces", old, "is not an earlier history of the same data in this prefix");
             }
         }
-        self.write_confirmations(history, &self.read_markers(history).await?, |old| {
-            claim.says_replaces(history, 0, old)
-        })
-        .await?;
+        self.write_missing_confirmations(history, 0, claim).await?;
         Ok(self.read_markers(history).await?.replaced.into_iter().filter(|old| histories.contains(old)).collect())
     }
 }

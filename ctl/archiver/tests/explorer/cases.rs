@@ -22,11 +22,11 @@ async fn archived() -> Scenario {
     scenario
 }
 
-fn inject(rule: impl FnMut(&str, &str) -> Option<Fault> + 'static) {
+pub fn inject(rule: impl FnMut(&str, &str) -> Option<Fault> + 'static) {
     world(|w| w.rule = Some(Box::new(rule)));
 }
 
-fn connect() -> Repository {
+pub fn connect() -> Repository {
     users::connect(world(|w| w.start_process(0, "a command")))
 }
 
@@ -135,6 +135,25 @@ fn damage_that_a_restore_sees_changes_the_reports_until_a_reader_succeeds() {
             assert_eq!(listed_revisions().await, [(1, 4)], "{reader}");
         });
     }
+}
+
+#[test]
+fn verify_reports_a_damaged_segment_that_it_reads_only_to_compare_a_backup() {
+    run_case(async || {
+        archived().await.stop_cluster(0);
+        sleep(10 * SECOND).await;
+        users::create(0).await;
+        let scratch = users::scratch();
+        let verify = async || commands::verify(&connect(), primary_history(), scratch.path()).await.unwrap().warnings;
+        assert_eq!(verify().await, [""; 0]);
+        let path = world(|w| {
+            let segment = w.objects.values_mut().rfind(|object| object.is_idle_segment()).unwrap();
+            segment.damaged = Some(now());
+            segment.path.clone()
+        });
+        let warnings = verify().await;
+        assert!(warnings.len() == 1 && warnings[0].contains(&path), "{warnings:?}");
+    });
 }
 
 #[test]
@@ -350,6 +369,24 @@ fn a_replica_stops_where_a_clone_has_taken_over_its_timeline() {
             assert_eq!(replica.follow().await.unwrap().position.revision, 4, "{shows_original}");
         });
     }
+}
+
+#[test]
+fn a_replica_waits_while_the_original_has_only_just_begun_its_new_timeline() {
+    run_case(async || {
+        let mut scenario = archived().await;
+        let replica = users::Replica::seed().await.unwrap().follow().await.unwrap();
+        let_clone_take_over(&mut scenario).await;
+        // The original's timeline must begin beyond the replica's position, or the replica would change to it.
+        write(0).await;
+        scenario.archivers.push(RunningArchiver::start(0));
+        sleep(8 * SECOND).await;
+        assert_eq!(listed_revisions().await, [(1, 7), (6, 6)]);
+        let replica = replica.follow().await.unwrap();
+        assert_eq!(replica.position.revision, 4);
+        sleep(3 * MINUTE).await;
+        assert_eq!(replica.follow().await.unwrap().position.revision, 4);
+    });
 }
 
 #[test]

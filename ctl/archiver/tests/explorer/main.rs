@@ -115,18 +115,6 @@ fn rehearsals_successors_and_rollbacks_violate_no_rule() {
     run_seeds(succession::explore, &[&succession::ROLES[..], &["history deletions", "restores"]].concat());
 }
 
-/// In this seed, a backup of the original loses its manifest, and then looks like an abandoned upload.
-#[test]
-fn a_copy_keeps_the_unfinished_folders_of_its_original() {
-    run_seed(93, succession::explore);
-}
-
-/// In this seed, another program's entry is in the copy's folder before the copy's first backup.
-#[test]
-fn a_foreign_name_does_not_make_a_rehearsal_the_default_restore() {
-    run_seed(482, succession::explore);
-}
-
 /// In this seed, the last reported time before a damaged segment is that of a segment that adds nothing to its base.
 #[test]
 fn the_end_of_a_window_before_a_damaged_segment_restores() {

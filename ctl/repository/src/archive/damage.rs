@@ -12,6 +12,7 @@ use quorate_proto::quorate::v1::ReadRegistersResponse;
 use super::folder::ArchiveFolder;
 use crate::error::FailureReason::Corrupt;
 use crate::error::{RepositoryError, Result};
+use crate::store::missing;
 
 /// The contents of the record of an object whose bytes are wrong or missing. Reading the object can refute this record,
 /// whereas any other record needs a replay.
@@ -22,11 +23,14 @@ fn failed_read(name: ArchiveName) -> String {
 impl ArchiveFolder {
     /// Passes on the result of reading an object, after recording any damage that it shows.
     pub(super) async fn noting_read<T>(&self, name: ArchiveName, read: Result<T>) -> Result<T> {
-        match read {
-            // The archiver deletes a segment without entries once it has stored the next one.
-            Err(error) if !name.is_idle_stamp() => Err(self.record(name, failed_read(name), error).await),
-            read => read,
+        let Err(error) = read else { return read };
+        // The archiver deletes a segment without entries once it has stored the next one. Its absence is therefore no
+        // damage, and a record would outlast it.
+        let is_replaced = name.is_idle_stamp() && error == missing(&self.path(name));
+        if error.reason == Corrupt && !is_replaced {
+            self.first_damage.get_or_init(|| error.clone());
         }
+        Err(if name.is_idle_stamp() { error } else { self.record(name, failed_read(name), error).await })
     }
 
     /// Like [`ArchiveFolder::noting_read`], for the result of applying an object to a state machine.

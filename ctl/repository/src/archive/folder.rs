@@ -1,5 +1,7 @@
 //! Typed access to the objects in the log archive of one backup history.
 
+use std::sync::{Arc, OnceLock};
+
 use prost::Message;
 use quorate_archive::{
     ArchiveListing, ArchiveName, ArchiveObjectKind, BaseManifest, LogSegment, decode_object, encode_object,
@@ -15,11 +17,13 @@ use crate::store::Repository;
 pub struct ArchiveFolder {
     pub repository: Repository,
     pub history: HistoryId,
+    /// The first damage that a read through this value or a clone of it has found.
+    pub(crate) first_damage: Arc<OnceLock<RepositoryError>>,
 }
 
 impl Repository {
     pub fn archive(&self, history: HistoryId) -> ArchiveFolder {
-        ArchiveFolder { repository: self.clone(), history }
+        ArchiveFolder { repository: self.clone(), history, first_damage: Arc::default() }
     }
 }
 

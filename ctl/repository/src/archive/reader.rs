@@ -53,6 +53,17 @@ struct Continuation {
     blocker: Option<RepositoryError>,
 }
 
+impl Continuation {
+    /// Whether `later` has begun so recently that the archive cannot show yet if this timeline's writer still runs
+    /// beside it. Until then, `later` may be the original, which has found its timeline taken over by a copy.
+    fn may_prove_concurrent_with(&self, later: &TimelineSpan) -> bool {
+        let since_start = clock::now().duration_since(timestamp(later.first.time_us)).unsigned_abs();
+        later.number() > self.span.number()
+            && !later.is_concurrent_with(&self.span)
+            && since_start < silence_after(&self.segment)
+    }
+}
+
 /// How long a writer that stored `segment` may store nothing before it counts as silent.
 pub(super) fn silence_after(segment: &LogSegment) -> Duration {
     let stated = Some(Duration::from_micros(segment.next_within_us)).filter(|pause| !pause.is_zero());
@@ -209,6 +220,9 @@ impl ArchiveReader {
         {
             if let Some(doubt) = archive.doubt_about(best.name, &best.segment, self.last.map(|last| last.timeline)) {
                 return Err(doubt.into());
+            }
+            if best.segment.may_be_of_copy && spans.iter().any(|span| best.may_prove_concurrent_with(span)) {
+                return Ok(None);
             }
             self.adopt(best.name, silence_after(&best.segment).saturating_sub(age(best.span.last)));
             return Ok(Some(best.segment));

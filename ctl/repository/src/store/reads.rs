@@ -19,7 +19,7 @@ fn naming(error: RepositoryError, location: &ObjectPath) -> RepositoryError {
     if error.message.contains(location.as_ref()) { error } else { error.about(location) }
 }
 
-fn missing(path: &str) -> RepositoryError {
+pub(crate) fn missing(path: &str) -> RepositoryError {
     Corrupt.error(format!("{path} is missing"))
 }
 

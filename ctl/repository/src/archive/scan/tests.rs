@@ -28,7 +28,7 @@ fn revisions(listing: &ArchiveListing) -> Vec<(i64, i64)> {
 async fn scanning_and_pruning_stay_correct_when_the_archive_listing_is_summarized() {
     let store = Arc::new(InMemory::new());
     let repository = Repository::new(store.clone(), None, String::new(), Keyring::default(), Duration::from_secs(600));
-    let folder = ArchiveFolder { repository, history: HistoryId::default() };
+    let folder = repository.archive(HistoryId::default());
     for index in [1, 500, 1_000] {
         let manifest = BaseManifest { mark: mark(index), parts: 0 };
         folder.put(ArchiveName::base(1, &manifest.mark), &manifest).await.unwrap();
