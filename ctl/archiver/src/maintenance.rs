@@ -83,8 +83,12 @@ impl TimelineWriter<'_> {
         let mut pause = RETRY_PAUSE;
         while history.is_restored() && self.pause(pause).await {
             let own_since = archiver.source.own_since(history);
-            let written =
-                archiver.repository.write_missing_confirmations(history, own_since, &archiver.succession).await;
+            let writing = archiver.repository.write_missing_confirmations(history, own_since, &archiver.succession);
+            let written = tokio::select! {
+                biased;
+                written = writing => written,
+                _ = self.pause(Duration::MAX) => return,
+            };
             pause = (2 * pause).min(if written.is_ok() { CONFIRMATION_PAUSE_MAX } else { archiver.options.scan_every });
         }
     }

@@ -372,21 +372,31 @@ fn a_replica_stops_where_a_clone_has_taken_over_its_timeline() {
 }
 
 #[test]
-fn a_replica_waits_while_the_original_has_only_just_begun_its_new_timeline() {
-    run_case(async || {
-        let mut scenario = archived().await;
-        let replica = users::Replica::seed().await.unwrap().follow().await.unwrap();
-        let_clone_take_over(&mut scenario).await;
-        // The original's timeline must begin beyond the replica's position, or the replica would change to it.
-        write(0).await;
-        scenario.archivers.push(RunningArchiver::start(0));
-        sleep(8 * SECOND).await;
-        assert_eq!(listed_revisions().await, [(1, 7), (6, 6)]);
-        let replica = replica.follow().await.unwrap();
-        assert_eq!(replica.position.revision, 4);
-        sleep(3 * MINUTE).await;
-        assert_eq!(replica.follow().await.unwrap().position.revision, 4);
-    });
+fn a_replica_waits_while_the_new_timeline_of_the_original_is_young_or_has_no_base() {
+    for has_base in [true, false] {
+        run_case(async || {
+            let mut scenario = archived().await;
+            let replica = users::Replica::seed().await.unwrap().follow().await.unwrap();
+            let_clone_take_over(&mut scenario).await;
+            // The original's timeline must begin beyond the replica's position, or the replica would change to it.
+            write(0).await;
+            inject(move |method, path| {
+                (!has_base && method == "PUT" && path.contains(".part-")).then_some(Fault::Denial)
+            });
+            scenario.archivers.push(RunningArchiver::start(0));
+            sleep(8 * SECOND).await;
+            if !has_base {
+                sleep(5 * MINUTE).await;
+                write(1).await;
+                sleep(5 * SECOND).await;
+            }
+            assert_eq!(listed_revisions().await, if has_base { vec![(1, 7), (6, 6)] } else { vec![(1, 8)] });
+            let replica = replica.follow().await.unwrap();
+            assert_eq!(replica.position.revision, 4, "{has_base}");
+            sleep(3 * MINUTE).await;
+            assert_eq!(replica.follow().await.unwrap().position.revision, 4, "{has_base}");
+        });
+    }
 }
 
 #[test]

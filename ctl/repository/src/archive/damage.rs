@@ -24,12 +24,11 @@ impl ArchiveFolder {
     /// Passes on the result of reading an object, after recording any damage that it shows.
     pub(super) async fn noting_read<T>(&self, name: ArchiveName, read: Result<T>) -> Result<T> {
         let Err(error) = read else { return read };
-        // The archiver deletes a segment without entries once it has stored the next one. Its absence is therefore no
-        // damage, and a record would outlast it.
-        let is_replaced = name.is_idle_stamp() && error == missing(&self.path(name));
-        if error.reason == Corrupt && !is_replaced {
+        // A missing object may have expired since it was listed.
+        if error.reason == Corrupt && error != missing(&self.path(name)) {
             self.first_damage.get_or_init(|| error.clone());
         }
+        // The archiver deletes a segment without entries once it has stored the next one.
         Err(if name.is_idle_stamp() { error } else { self.record(name, failed_read(name), error).await })
     }
 

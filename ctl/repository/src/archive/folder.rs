@@ -17,7 +17,7 @@ use crate::store::Repository;
 pub struct ArchiveFolder {
     pub repository: Repository,
     pub history: HistoryId,
-    /// The first damage that a read through this value or a clone of it has found.
+    /// The error of the first object with wrong contents that was read through this value or a clone of it.
     pub(crate) first_damage: Arc<OnceLock<RepositoryError>>,
 }
 

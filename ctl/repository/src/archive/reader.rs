@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_archive::{ArchiveEvidence, ArchiveName, LogSegment, TimelineSpan, timestamp};
+use quorate_archive::{ArchiveEvidence, ArchiveListing, ArchiveName, LogSegment, TimelineSpan, timestamp};
 use quorate_proto::quorate::v1::LogMark;
 
 use super::folder::ArchiveFolder;
@@ -54,13 +54,16 @@ struct Continuation {
 }
 
 impl Continuation {
-    /// Whether `later` has begun so recently that the archive cannot show yet if this timeline's writer still runs
-    /// beside it. Until then, `later` may be the original, which has found its timeline taken over by a copy.
-    fn may_prove_concurrent_with(&self, later: &TimelineSpan) -> bool {
-        let since_start = clock::now().duration_since(timestamp(later.first.time_us)).unsigned_abs();
-        later.number() > self.span.number()
-            && !later.is_concurrent_with(&self.span)
-            && since_start < silence_after(&self.segment)
+    /// Returns a later timeline of which the archive cannot show yet whether it runs beside this one. Its writer may be
+    /// the original, which has found its own timeline taken over by a copy.
+    fn undecided_rival(&self, listing: &ArchiveListing) -> Option<TimelineSpan> {
+        let compared = listing.concurrent_timelines();
+        listing.timelines().into_iter().find(|later| {
+            // A timeline without a base is rarely compared, so it stays undecided for as long as it is being written.
+            let since = timestamp(if later.has_base { later.first.time_us } else { later.last.time_us });
+            let is_recent = clock::now().duration_since(since).unsigned_abs() < silence_after(&self.segment);
+            later.number() > self.span.number() && is_recent && !compared.contains(&[self.span, *later])
+        })
     }
 }
 
@@ -221,8 +224,10 @@ impl ArchiveReader {
             if let Some(doubt) = archive.doubt_about(best.name, &best.segment, self.last.map(|last| last.timeline)) {
                 return Err(doubt.into());
             }
-            if best.segment.may_be_of_copy && spans.iter().any(|span| best.may_prove_concurrent_with(span)) {
-                return Ok(None);
+            if let Some(rival) = best.undecided_rival(&archive.listing).filter(|_| best.segment.may_be_of_copy) {
+                let doubt =
+                    format!("a copy of the source may have stored {}, because {rival} has just begun", best.name);
+                return Err(AmbiguousHistory.error(format!("{doubt}: waiting to see whether both are being written")));
             }
             self.adopt(best.name, silence_after(&best.segment).saturating_sub(age(best.span.last)));
             return Ok(Some(best.segment));

@@ -161,8 +161,6 @@ fn the_http_responses_are_as_shown() {
 fn the_first_example_of_the_readme_is_as_shown() {
     let cluster = three_members();
     example(&cluster, "../README.md", "put greeting")
-        .with("[ -x target/debug/quoratectl ]", "true")
-        .with("PATH=$PWD/target/debug:$PATH ", "")
-        .with("~/.cache/quorate/local/endpoints", &format!("<<< {}", cluster.members[0].client_url))
+        .with("cargo xtask env", &format!("echo export ETCDCTL_ENDPOINTS={}", cluster.members[0].client_url))
         .check_eventually(&["hello"]);
 }
