@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Self
 
 from . import op
-from ._encoding import Data, to_bytes
+from ._encoding import Data, put_request, to_bytes
 from ._fence import distinct, split_fences
 from ._idempotency import Marker
 from ._proto import kv_pb2 as pb
@@ -156,10 +156,10 @@ class Keys:
         timeout: float | None = None,
     ) -> WriteResult:
         """Write one key."""
-        operation = op.put(key, value, lease=lease)
         if self._marker:
-            return await self.txn(operation, replication=replication, timeout=timeout)
-        return await self._store.put(operation.request_put, replication, self._session.deadline(timeout))
+            return await self.txn(op.put(key, value, lease=lease), replication=replication, timeout=timeout)
+        request = put_request(key, value, lease.id if lease else 0)
+        return await self._store.put(request, replication, self._session.deadline(timeout))
 
     async def delete(
         self,

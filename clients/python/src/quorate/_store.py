@@ -129,6 +129,9 @@ class Store:
     async def _write(
         self, name: str, request: Message, fences: Sequence[Fence], replication: Replication | None, deadline: Deadline
     ) -> Reply:
+        method, headers = f"/etcdserverpb.KV/{name}", [REQUIRE_LEADER, *(replication.headers() if replication else ())]
+        if not fences:
+            return await self.session.write(Call(method, request, deadline, headers))
         if released := [fence for fence in fences if fence.is_released]:
             problem = f"the lock {lock_names(released)} was released"
             remedy = (
@@ -138,8 +141,7 @@ class Store:
             raise NotAppliedError(Reason.LOCK_LOST, f"{problem}: {remedy}")
         await self._require_same_cluster(fences, deadline)
         with self._fence_header(fences) as fence:
-            headers = [REQUIRE_LEADER, *fence, *(replication.headers() if replication else ())]
-            return await self.session.write(Call(f"/etcdserverpb.KV/{name}", request, deadline, headers))
+            return await self.session.write(Call(method, request, deadline, [*headers, *fence]))
 
     async def _require_same_cluster(self, fences: Sequence[Fence], deadline: Deadline) -> None:
         """Refuse a lock that another client of this process has acquired in another cluster."""

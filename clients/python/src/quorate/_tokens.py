@@ -3,6 +3,8 @@
 import re
 from typing import NamedTuple
 
+_TOKEN = re.compile(r"([0-9a-f]{1,16})\.([0-9]{1,19})\.([0-9]{1,19})")
+
 
 class Token(NamedTuple):
     cluster: int
@@ -16,7 +18,7 @@ Tokens = tuple[Token, ...]
 
 
 def parse_token(text: str) -> Token:
-    match = re.fullmatch(r"([0-9a-f]{1,16})\.([0-9]{1,19})\.([0-9]{1,19})", text)
+    match = _TOKEN.fullmatch(text)
     if not match:
         raise ValueError(f"invalid session token {text!r}: pass another client's session_token")
     return Token(int(match[1], 16), int(match[2]), int(match[3]), text)

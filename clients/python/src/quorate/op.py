@@ -2,8 +2,8 @@
 
 from typing import Literal, Protocol
 
-from ._encoding import Data, key_range, to_bytes
-from ._proto.kv_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp
+from ._encoding import Data, key_range, put_request, to_bytes
+from ._proto.kv_pb2 import Compare, DeleteRangeRequest, RangeRequest, RequestOp
 
 __all__ = [
     "Compare",
@@ -36,8 +36,7 @@ def get(key: Data, *, prefix: bool = False, end: Data | None = None, keys_only: 
 
 def put(key: Data, value: Data, *, lease: AnyLease | None = None) -> RequestOp:
     """Write a key. With a lease, the key is deleted when the lease ends."""
-    request = PutRequest(key=to_bytes(key), value=to_bytes(value, "value"), lease=lease.id if lease else 0)
-    return RequestOp(request_put=request)
+    return RequestOp(request_put=put_request(key, value, lease.id if lease else 0))
 
 
 def delete(key: Data, *, prefix: bool = False, end: Data | None = None) -> RequestOp:
