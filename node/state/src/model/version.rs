@@ -116,6 +116,11 @@ impl KeyValue {
         }))
     }
 
+    /// Whether the value has an allocation of its own. This does not read the record.
+    pub(crate) fn is_large(&self) -> bool {
+        matches!(self.0, VersionLayout::Split(_))
+    }
+
     #[inline]
     fn record(&self) -> &[u8] {
         match &self.0 {

@@ -192,10 +192,11 @@ struct Heads {
 /// The first eight bytes of a key as an integer with the same sort order. Shorter keys are padded with zeros, so equal
 /// results do not imply equal keys.
 fn head(key: &[u8]) -> u64 {
-    let mut bytes = [0; 8];
-    let len = key.len().min(8);
-    bytes[..len].copy_from_slice(&key[..len]);
-    u64::from_be_bytes(bytes)
+    match key.first_chunk() {
+        Some(bytes) => u64::from_be_bytes(*bytes),
+        // Copying a slice of variable length would call a function, and delay the load of the result.
+        None => key.iter().zip((1..8).rev()).fold(0, |head, (byte, place)| head | u64::from(*byte) << (8 * place)),
+    }
 }
 
 /// Inserts an item into an array of a node, which grows by [`GROWTH_STEP`] if it is full.
@@ -251,7 +252,7 @@ impl Heads {
     fn search_heads<'a>(&self, key: &[u8], key_at: impl Fn(usize) -> &'a [u8]) -> Result<usize, usize> {
         let wanted = head(&key[self.shared..]);
         let mut low = self.heads.partition_point(|head| *head < wanted);
-        let mut high = low + self.heads[low..].partition_point(|head| *head == wanted);
+        let mut high = low + self.heads[low..].iter().take_while(|head| **head == wanted).count();
         while low < high {
             let middle = usize::midpoint(low, high);
             match key_at(middle).cmp(key) {
@@ -540,7 +541,8 @@ impl Leaf {
 impl Branch {
     fn insert_version(&mut self, version: KeyValue) -> Inserted {
         let at = self.child_of(version.key());
-        if version.key() < &self.lowest.keys[at][..] {
+        // Any other child is chosen only for a key at or above its lower bound.
+        if at == 0 && version.key() < &self.lowest.keys[at][..] {
             let lowest = version.copy_key();
             self.edit_lowest(|keys| keys[at] = lowest);
         }

@@ -23,7 +23,7 @@ impl TreeNode {
 }
 
 impl KeyTree {
-    /// Loads the nodes and newest versions of the first `KEYS_MAX` of `keys` into the processor's cache, one level of
+    /// Loads the nodes and latest versions of the first `KEYS_MAX` of `keys` into the processor's cache, one level of
     /// the tree at a time. It changes nothing.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         let mut paths: Vec<(&[u8], &TreeNode)> = keys.take(KEYS_MAX).map(|key| (key, &*self.root)).collect();
@@ -41,9 +41,14 @@ impl KeyTree {
         let nearest = paths.iter().filter_map(|(key, node)| {
             let TreeNode::Leaf(leaf) = node else { return None };
             let wanted = head(key.get(leaf.heads.shared..)?);
-            leaf.newest.get(leaf.heads.heads.partition_point(|head| *head < wanted))
+            let at = leaf.heads.heads.partition_point(|head| *head < wanted);
+            (at < leaf.newest.len()).then_some((leaf, at))
         });
-        let versions: Vec<_> = nearest.collect();
-        black_box(versions.iter().fold(0, |bits, version| bits ^ version.mod_revision()));
+        let positions: Vec<_> = nearest.collect();
+        let entries: Vec<_> = positions.iter().map(|(leaf, at)| leaf.entry(*at)).collect();
+        black_box(entries.iter().fold(0, |bits, entry| bits ^ entry.newest.mod_revision()));
+        // A put appends the version that it replaces to the key's older versions.
+        let last_replaced: Vec<_> = entries.iter().filter_map(|entry| entry.older?.recent.last()).collect();
+        black_box(last_replaced.iter().filter(|version| version.is_large()).count());
     }
 }
