@@ -135,7 +135,7 @@ impl ArchiveReader {
                 self.upcoming = links.into_iter().filter(is_new).filter(is_segment).collect();
                 let is_search_due = Instant::now() >= self.search_at || timeline > self.searched_timeline;
                 if self.upcoming.is_empty() && !(is_search_due && self.is_writer_silent()) {
-                    return Ok(None);
+                    return self.blocker.clone().map_or(Ok(None), Err);
                 }
             }
             for name in Vec::from_iter(self.upcoming.iter().copied().filter(|name| name.touches(at.index))) {
@@ -225,8 +225,10 @@ impl ArchiveReader {
                 return Err(doubt.into());
             }
             if let Some(rival) = best.undecided_rival(&archive.listing).filter(|_| best.segment.may_be_of_copy) {
-                let doubt =
-                    format!("a copy of the source may have stored {}, because {rival} has just begun", best.name);
+                let doubt = format!(
+                    "a copy of the source may have stored {}, because {rival} is not compared with it yet",
+                    best.name
+                );
                 return Err(AmbiguousHistory.error(format!("{doubt}: waiting to see whether both are being written")));
             }
             self.adopt(best.name, silence_after(&best.segment).saturating_sub(age(best.span.last)));

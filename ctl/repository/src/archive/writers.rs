@@ -8,6 +8,7 @@
 //! - The clone's archiver starts while the archive ends before the cloned state, and the original's archiver is stopped
 //!   or cannot upload. The clone then continues the original's timeline, until the original stores a backup or its
 //!   archiver returns.
+//! - The original's archiver has returned, but has stored no base snapshot, and has fallen silent again.
 //! - The two archivers take turns, and neither stores anything while the other runs. Once the later one has stored a
 //!   base snapshot, its timeline counts as the successor.
 
