@@ -76,6 +76,11 @@ pub fn output(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Returns `word` in a form that a POSIX shell reads back exactly.
+pub fn quoted(word: &str) -> String {
+    format!("'{}'", word.replace('\'', "'\\''"))
+}
+
 pub fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }

@@ -48,6 +48,9 @@ struct Cli {
 enum Command {
     /// Builds the programs and runs examples/orders.yaml as a live cluster: local processes, or kind with --kubernetes
     Up(up::UpArgs),
+    /// Waits until `quoratectl` is built, and prints the variables that select it and the local cluster of `up`. Run it
+    /// as `eval "$(cargo xtask env)"`
+    Env,
     /// Removes the kind clusters that `up --kubernetes` and the tests have left running
     Down,
     /// Builds `kubectl-quorate`, the kubectl plugin, and prints where it is
@@ -114,6 +117,7 @@ fn main() -> anyhow::Result<()> {
     }
     match cli.command {
         Command::Up(args) => up::up(&args),
+        Command::Env => up::print_environment(),
         Command::Down => kind::KindSlot::ALL.into_iter().try_for_each(kind::down),
         Command::Plugin(args) => chores::plugin(&args),
         Command::Test(args) => test::test(&args),

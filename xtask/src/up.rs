@@ -100,8 +100,9 @@ fn local(args: &UpArgs) -> Result<()> {
         BuildProfile::Quick.build_in_background(CTL)?;
         programs
     };
-    let data = cmd::cache_dir().join("local");
+    let data = data_dir();
     eprintln!("[up] starting the members of {}; their data is in {}", args.file.display(), data.display());
+    eprintln!("[up] to use {CTL} with them, run this in another terminal: eval \"$(cargo xtask env)\"");
     args.report_optimization();
     let mut command = Command::new(programs.operator());
     command.current_dir(cmd::root()).arg("local").arg("-f").arg(&args.file);
@@ -117,6 +118,42 @@ fn local(args: &UpArgs) -> Result<()> {
     // Replace this process, so that on Ctrl-C the operator stops the members before the shell prompt returns.
     let error = command.exec();
     Err(error).context("cannot start quorate-operator")
+}
+
+fn data_dir() -> PathBuf {
+    cmd::cache_dir().join("local")
+}
+
+/// Prints shell commands that select `quoratectl` and the local cluster. Cargo waits for the build that `up` has
+/// started in the background, and completes it if it was interrupted.
+pub fn print_environment() -> Result<()> {
+    let path = data_dir().join("endpoints");
+    let endpoints = std::fs::read_to_string(&path)
+        .with_context(|| format!("cannot read {}: run `cargo xtask up`, and wait until it is ready", path.display()))?;
+    let programs = std::path::absolute(BuildProfile::Quick.build(&[CTL], &[])?.dir)?;
+    println!("export PATH={}:\"$PATH\"", cmd::quoted(&programs.display().to_string()));
+    println!("export ETCDCTL_ENDPOINTS={}", cmd::quoted(endpoints.trim()));
+    Ok(())
+}
+
+/// Starts `cargo xtask up` with an empty cache directory, and checks that the README's first write then succeeds.
+pub fn check_first_write() -> Result<()> {
+    const START: &str = r#"set -eu
+cargo xtask up > "$QUORATE_CACHE/up.log" &
+trap 'kill $!; wait' EXIT
+until grep -qs '^Ready' "$QUORATE_CACHE/up.log"; do kill -0 $!; sleep 0.2; done
+"#;
+    let readme = std::fs::read_to_string(cmd::root().join("README.md"))?;
+    let mut blocks = readme.split("```").skip_while(|block| !block.contains("put greeting"));
+    let commands = blocks.next().and_then(|block| block.strip_prefix("sh\n"));
+    let shown = blocks.nth(1).and_then(|block| block.strip_prefix("text\n"));
+    let (commands, shown) = commands.zip(shown).context("README.md has no first write with its output")?;
+    let cache = tempfile::tempdir()?;
+    let mut bash = Command::new("bash");
+    bash.current_dir(cmd::root()).env("QUORATE_CACHE", cache.path()).args(["-c", &format!("{START}{commands}")]);
+    let printed = cmd::output(&mut bash)?;
+    ensure!(printed.trim() == shown.trim(), "the README's first write printed {printed:?} instead of {shown:?}");
+    Ok(())
 }
 
 fn kubernetes(args: &UpArgs) -> Result<()> {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::firewall;
-use crate::cmd::{cache_dir, root};
+use crate::cmd::{cache_dir, quoted, root};
 use crate::tools::host::require_consent;
 use crate::tools::run::{Run, last_lines, step, wait_for};
 use crate::tools::{apt, as_root, is_root};
@@ -146,10 +146,6 @@ impl Engine {
         );
         self.environment(Run::new("bash", format!("making the image {image}"))).args(["-c", &script]).limit(300).run()
     }
-}
-
-fn quoted(word: &str) -> String {
-    format!("'{}'", word.replace('\'', "'\\''"))
 }
 
 fn socket() -> PathBuf {

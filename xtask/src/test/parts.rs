@@ -13,7 +13,7 @@ use crate::build::{BuildProfile, CargoExecutable, Programs};
 use crate::kind::KindSlot;
 use crate::release::portability;
 use crate::suite::{self, E2eArgs, PROGRAMS};
-use crate::{chores, clients, cmd, compatibility, console, guard_mutants, kind, linearizability, release, tools};
+use crate::{chores, clients, cmd, compatibility, console, guard_mutants, kind, linearizability, release, tools, up};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tier {
@@ -168,7 +168,7 @@ pub static PARTS: &[TestPart] = {
         // This part runs last, because its build replaces the programs that the other parts use.
         full("up", Code, &[Go], |_| {
             let programs = BuildProfile::Quick.build(&["quorate-node", "quorate-operator", "quorate-e2e"], &[])?;
-            suite::local_suite(&programs, Some(tools::etcdctl()?))
+            suite::local_suite(&programs, Some(tools::etcdctl()?)).and(up::check_first_write())
         }),
     ]
 };

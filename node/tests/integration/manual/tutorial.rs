@@ -11,11 +11,13 @@ use super::{read, root};
 use quorate_testbed::{free_port, program};
 
 const HOST: &str = "127.0.0.1:";
-/// Shell commands that start the cluster, end the script at the first failure, and stop all members on exit.
+/// Shell commands that start the cluster, end the script at the first failure, and stop all members on exit. The
+/// function `cargo` stands in for `cargo xtask env`, which the test part `up` runs.
 const PRELUDE: &str = r#"set -eu
 trap 'kill $(jobs -p) 2> /dev/null || true; wait' EXIT
 "$OPERATOR" local -f orders.yaml --data-dir ~/.cache/quorate/local --node-bin target/debug/quorate-node > up.log &
 until grep -qs '^Ready' up.log; do kill -0 $!; sleep 0.2; done
+cargo() { echo "export PATH=$PWD/target/debug:\$PATH ETCDCTL_ENDPOINTS=$(cat ~/.cache/quorate/local/endpoints)"; }
 "#;
 /// An addition to the example's spec. Tests share few cores, and a leader that is starved of CPU must not be deposed.
 const SLOW_TIMING: &str = "  timing: {profile: WAN}\n";
