@@ -139,10 +139,10 @@ impl RestorePoints {
                 let parts = if name.kind == ArchiveObjectKind::Base { " or one of its parts" } else { "" };
                 format!("in the log archive of {history}, {name}{parts} was found damaged: if it has been recovered, run `quoratectl backup verify`")
             }));
-            // Comparing timelines and backups reads objects that no replay needs, and that may have no record of damage.
-            let unlisted = self.damage.get(history).filter(|_| assessment.damaged.is_empty());
-            warnings
-                .extend(unlisted.map(|error| format!("the log archive of {history} has a damaged object: {error}")));
+            // Comparing timelines and backups reads objects that no replay needs. Their damage may have no record.
+            if let Some(error) = self.damage.get(history).filter(|_| assessment.damaged.is_empty()) {
+                warnings.push(format!("the log archive of {history} has a damaged object: {error}"));
+            }
             warnings.extend(assessment.blocker_to_latest().map(|error| {
                 format!("the latest state cannot be restored from the log archive of {history}: {error}")
             }));

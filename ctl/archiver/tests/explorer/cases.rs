@@ -278,6 +278,13 @@ fn a_replica_stops_once_rolled_back_volumes_have_replaced_its_source() {
         sleep(10 * SECOND).await;
         while reader.segment_after(position).await.unwrap().is_some() {}
         settle().await;
+        // A follower would take an empty answer between two denials for a gap in the archive.
+        inject(|method, _| (method == "GET").then_some(Fault::Denial));
+        for _ in 0..3 {
+            assert_eq!(reader.segment_after(position).await.unwrap_err().reason, AccessDenied);
+        }
+        world(|w| w.rule = None);
+        settle().await;
         assert_eq!(reader.segment_after(position).await.unwrap_err().reason, LogDiverged);
     });
 }
