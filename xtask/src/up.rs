@@ -172,7 +172,8 @@ fn kubernetes(args: &UpArgs) -> Result<()> {
     println!("\nKUBECONFIG={}", target.kubeconfig.display());
     println!("kubectl is at {}", target.kubectl.display());
     println!("\nTry:");
-    println!("  export KUBECONFIG={}", target.kubeconfig.display());
+    let tools = target.kubectl.with_file_name("");
+    println!("  export KUBECONFIG={} PATH={}:$PATH", target.kubeconfig.display(), tools.display());
     println!("  kubectl get qcc orders -w");
     println!("  {} console", programs.plugin().display());
     println!("  kubectl scale qcc/orders --replicas=5");
