@@ -224,7 +224,9 @@ impl ArchiveReader {
             if let Some(doubt) = archive.doubt_about(best.name, &best.segment, self.last.map(|last| last.timeline)) {
                 return Err(doubt.into());
             }
-            if let Some(rival) = best.undecided_rival(&archive.listing).filter(|_| best.segment.may_be_of_copy) {
+            if best.segment.may_be_of_copy
+                && let Some(rival) = best.undecided_rival(&archive.listing)
+            {
                 let doubt = format!(
                     "a copy of the source may have stored {}, because {rival} is not compared with it yet",
                     best.name
