@@ -25,9 +25,16 @@ const POLL: Duration = Duration::from_millis(500);
 /// The values that this test substitutes for Grafana's template variables.
 const VARIABLES: [(&str, &str); 4] =
     [("$namespace", ".*"), ("$cluster", ".*"), ("$instance", ".*"), ("$__range", "10m")];
-/// Metrics that a cluster in local mode does not export, because it has no certificates, scheduled backups or replicas.
-const NOT_LOCAL: [&str; 3] =
-    ["quorate_tls_certificate_not_after_seconds", "quorate_operator_backup_", "quorate_operator_replica_"];
+/// Metrics that a cluster in local mode does not export, because it has no certificates, scheduled backups, replicas,
+/// volume claims, nodes or `ConsistentUser`s.
+const NOT_LOCAL: [&str; 6] = [
+    "quorate_tls_certificate_not_after_seconds",
+    "quorate_operator_backup_",
+    "quorate_operator_replica_",
+    "quorate_operator_member_claim_deleted",
+    "quorate_operator_quorum_tolerates_nodes",
+    "quorate_operator_user_unenforced",
+];
 
 #[derive(Args, Debug, Clone)]
 pub struct MonitoringArgs {

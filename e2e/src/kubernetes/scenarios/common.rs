@@ -242,3 +242,28 @@ pub(super) async fn limit_claims(cluster: &Cluster) -> Result<String> {
     cluster.mine(&["wait", "resourcequota/claims", &is_counted, "--timeout=60s"]).await?;
     Ok("resourcequota/claims".to_owned())
 }
+
+/// Waits until an operator exports a sample of `metric` for the cluster `name` with the given `value`. The sample
+/// must also contain the text `label`, which may be empty.
+pub(super) async fn wait_for_metric(
+    cluster: &Cluster,
+    name: &str,
+    metric: &str,
+    label: &str,
+    value: &str,
+) -> Result<()> {
+    let pods_path = format!("/api/v1/namespaces/{}/pods", cluster.args.operator_namespace);
+    let required_texts = [&format!("quorate_operator_{metric}{{"), &format!("name=\"{name}\""), label];
+    poll::until(&format!("the metric {metric}"), LIMIT, POLL, async || {
+        let mut pages = String::new();
+        for pod in cluster.api.items(&pods_path).await? {
+            let path = format!("{pods_path}/{}:8080/proxy/metrics", text(&pod, "/metadata/name"));
+            pages += &cluster.kubectl(&["get", "--raw", &path], None).await?;
+        }
+        let sample =
+            pages.lines().find(|line| required_texts.iter().all(|part| line.contains(part))).context("it is absent")?;
+        ensure!(sample.ends_with(&format!(" {value}")), "{sample}");
+        Ok(())
+    })
+    .await
+}

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::common::{beside, claims, edit, names, pods, ready_reason, reason_of, up, volumes, warning};
+use super::common::{
+    beside, claims, edit, names, pods, ready_reason, reason_of, up, volumes, wait_for_metric, warning,
+};
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, text};
 use crate::poll;
 
@@ -29,6 +31,7 @@ pub async fn scaled_to_zero(cluster: &Cluster) -> Result<String> {
     let reported = since.elapsed();
     ensure!(reported < REPORT_LIMIT, "the deleted claims were reported after {reported:?}");
     check_warnings(cluster).await?;
+    wait_for_metric(cluster, NAME, "member_claim_deleted", "", "1").await?;
     // Three replacements take longer than the limit of one wait.
     poll::until("all members to stop", LIMIT * 3, POLL, async || {
         ensure!(pods(cluster).await?.is_empty(), "a member still runs");

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::common::{beside, edit, object, ready_reason, reason_of, up, warning};
+use super::common::{beside, edit, object, ready_reason, reason_of, up, wait_for_metric, warning};
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, conditions, text};
 use crate::poll;
 
@@ -31,32 +31,13 @@ async fn wait_for_condition_text(cluster: &Cluster, part: &str) -> Result<()> {
     .await
 }
 
-/// Waits until an operator exports a sample of `metric` for the cluster [`SIDE`] with the given `value`. The sample
-/// must also contain the text `label`, which may be empty.
-async fn wait_for_metric(cluster: &Cluster, metric: &str, label: &str, value: &str) -> Result<()> {
-    let pods_path = format!("/api/v1/namespaces/{}/pods", cluster.args.operator_namespace);
-    let required_texts = [&format!("quorate_operator_{metric}{{"), &format!("name=\"{SIDE}\""), label];
-    poll::until(&format!("the metric {metric}"), LIMIT, POLL, async || {
-        let mut pages = String::new();
-        for pod in cluster.api.items(&pods_path).await? {
-            let path = format!("{pods_path}/{}:8080/proxy/metrics", text(&pod, "/metadata/name"));
-            pages += &cluster.kubectl(&["get", "--raw", &path], None).await?;
-        }
-        let sample =
-            pages.lines().find(|line| required_texts.iter().all(|part| line.contains(part))).context("it is absent")?;
-        ensure!(sample.ends_with(&format!(" {value}")), "{sample}");
-        Ok(())
-    })
-    .await
-}
-
 /// Puts all members on one node, and checks that the status, a metric and `kubectl get` report it. Then creates a
 /// restricted user while authentication is off, and checks the metric for that. Returns the message of `Ready`.
 pub async fn report_shared_node_and_unenforced_user(cluster: &Cluster) -> Result<String> {
     create_side_cluster(cluster, 3, json!({"nodeSelector": {"kubernetes.io/hostname": cluster.quiet_node().await?}}))
         .await?;
     wait_for_condition_text(cluster, "holds 3 of 3 voters, so the cluster tolerates no node failure").await?;
-    wait_for_metric(cluster, "quorum_tolerates_nodes", "", "0").await?;
+    wait_for_metric(cluster, SIDE, "quorum_tolerates_nodes", "", "0").await?;
     let table = cluster.mine(&["get", &format!("qcc/{SIDE}")]).await?;
     let (head, row) = table.split_once('\n').context("the table has no row")?;
     let cells = Vec::from_iter(head.split_whitespace().zip(row.split_whitespace()));
@@ -68,7 +49,7 @@ pub async fn report_shared_node_and_unenforced_user(cluster: &Cluster) -> Result
     let user =
         json!({"apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentUser", "metadata": metadata, "spec": spec});
     cluster.apply(&user).await?;
-    wait_for_metric(cluster, "user_unenforced", "secret=\"unenforced-credentials\"", "1").await?;
+    wait_for_metric(cluster, SIDE, "user_unenforced", "secret=\"unenforced-credentials\"", "1").await?;
     let ready = ready_reason(cluster, SIDE, "Reconciled").await?;
     cluster.mine(&["delete", "consistentuser/unenforced"]).await?;
     delete_side_cluster(cluster).await?;
