@@ -263,8 +263,8 @@ impl TestCluster {
         let kubeconfig = cluster.kubeconfig.clone();
         let target = TestCluster { kubeconfig, kubectl, helm, kind: Some(cluster) };
         // Delete any operator pod from an earlier run. It has the same image tag, so it would otherwise keep running
-        // the old program.
-        target.kubectl(&["delete", "pods", "--all", "--namespace", NAMESPACE])?;
+        // the old program. The output is dropped, because "No resources found" would look like an error.
+        cmd::output(&mut target.kubectl_command(&["delete", "pods", "--all", "--namespace", NAMESPACE]))?;
         Ok(target)
     }
 
@@ -285,12 +285,18 @@ impl TestCluster {
         ]);
         command.args(["--set", &format!("image.repository={repository}"), "--set", &format!("image.tag={tag}")]);
         command.args(values.iter().flat_map(|value| ["--set", *value]));
-        command.args(["--wait", "--timeout", "180s"]);
+        command.args(["--hide-notes", "--wait", "--timeout", "180s"]);
         cmd::run(&mut command)
     }
 
     pub fn kubectl(&self, args: &[&str]) -> Result<()> {
-        cmd::run(Command::new(&self.kubectl).env("KUBECONFIG", &self.kubeconfig).args(args))
+        cmd::run(&mut self.kubectl_command(args))
+    }
+
+    fn kubectl_command(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(&self.kubectl);
+        command.env("KUBECONFIG", &self.kubeconfig).args(args);
+        command
     }
 
     fn audit_log_bytes(&self) -> u64 {

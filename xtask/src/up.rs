@@ -167,7 +167,7 @@ fn kubernetes(args: &UpArgs) -> Result<()> {
     target.kubectl(&["apply", "-f", &file])?;
     eprintln!("[up] waiting for the cluster to be Ready …");
     target.kubectl(&["wait", "--for=condition=Ready", "-f", &file, "--timeout=300s"])?;
-    target.kubectl(&["get", "qcc,pods,svc", "-o", "wide"])?;
+    target.kubectl(&["get", "consistentclusters"])?;
     args.report_optimization();
     println!("\nKUBECONFIG={}", target.kubeconfig.display());
     println!("kubectl is at {}", target.kubectl.display());
