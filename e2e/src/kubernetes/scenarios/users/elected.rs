@@ -32,7 +32,13 @@ pub async fn run(cluster: &Cluster) -> Result<String> {
     cluster.plugin(&["ctl", NAME, "--", "del", &second.key]).await?;
     wait_for_sole_active_pod(cluster, &second.pod).await?;
     let status = "-o=jsonpath={.status.containerStatuses[0].lastState.terminated.exitCode}";
-    let exit_code = cluster.mine(&["get", "pod", &second.pod, status]).await?;
+    // The restarted container can be a candidate again before the kubelet has reported the exit.
+    let exit_code = poll::until("the deposed pod's exit status", LIMIT, POLL, async || {
+        let exit_code = cluster.mine(&["get", "pod", &second.pod, status]).await?;
+        ensure!(!exit_code.is_empty(), "the pod's status has none");
+        Ok(exit_code)
+    })
+    .await?;
     ensure!(exit_code == "3", "the deposed pod's container ended with {exit_code:?}");
 
     cluster.mine(&["delete", "deployment", "scheduler", "--cascade=foreground"]).await?;
