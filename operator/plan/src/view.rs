@@ -195,7 +195,8 @@ impl<'a> ClusterView<'a> {
                     PodPhase::Ended => "its process ended".to_owned(),
                     PodPhase::Unknown => "the pod's node is not responding".to_owned(),
                     PodPhase::Running => match &pod.out_of_reach {
-                        Some(Unreachable { message: why, .. }) => { format!("its admin port does not answer, although Kubernetes last reported its pod as running: {why}")
+                        Some(Unreachable { message: why, .. }) => {
+                            format!("its admin port does not answer, although its pod was last seen running: {why}")
                         }
                         None => "it is starting".to_owned(),
                     },
