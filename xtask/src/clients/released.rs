@@ -31,6 +31,12 @@ const TESTS_BELOW_FLOOR: [&str; 3] = [
     "test_a_cache_reloads_if_the_history_changes_under_its_open_watch",
 ];
 
+// These two tests of the release delete a user through the admin port without a login. That is refused from cluster
+// version 0.8, so they run separately, with the environment variable below.
+const RUST_TEST_OF_OPEN_ADMIN_PORT: &str = "locks_and_watches_survive_the_rotation_of_a_password_or_certificate";
+const PYTHON_TEST_OF_OPEN_ADMIN_PORT: &str = "test_logins_and_rotation";
+const HOLD_AT_0_7: [(&str, &str); 1] = [("QUORATE_MAX_CLUSTER_VERSION", "0.7")];
+
 /// A check of the current library against the `clients` directory of a release.
 type ReleaseCheck = fn(&ClientSuite, &Path) -> Result<()>;
 
@@ -85,8 +91,13 @@ fn python_tests(suite: &ClientSuite, released: &Path) -> Result<()> {
         }
     }
     ensure!(!files.is_empty(), "every test file of the release uses private names");
-    let selection = format!("not ({})", TESTS_BELOW_FLOOR.join(" or "));
-    cmd::run(suite.pytest_command("--rootdir").arg(released.join("python")).args(["-k", &selection]).args(files))
+    let tests = |selection: &str| {
+        let mut command = suite.pytest_command("--rootdir");
+        command.arg(released.join("python")).args(["-k", selection]).args(&files);
+        command
+    };
+    cmd::run(&mut tests(&format!("not ({} or {PYTHON_TEST_OF_OPEN_ADMIN_PORT})", TESTS_BELOW_FLOOR.join(" or "))))?;
+    cmd::run(tests(PYTHON_TEST_OF_OPEN_ADMIN_PORT).envs(HOLD_AT_0_7))
 }
 
 fn rust_api(suite: &ClientSuite, released: &Path) -> Result<()> {
@@ -146,8 +157,14 @@ fn rust_tests(suite: &ClientSuite, released: &Path) -> Result<()> {
     // The tests embed the path of their package's temporary directory, and Cargo does not rebuild them when only that
     // path changes.
     cmd::run(cargo()?.args(["clean", "-q", "-p", "released"]))?;
-    let skipped = TESTS_BELOW_FLOOR.map(|name| format!("--skip={name}"));
-    cmd::run(cargo()?.args(["test", "-q", "--"]).args(skipped).env("QUORATE_PROGRAMS", &suite.programs))
+    let tests = || {
+        let mut command = cargo()?;
+        command.args(["test", "-q", "--"]).env("QUORATE_PROGRAMS", &suite.programs);
+        anyhow::Ok(command)
+    };
+    let skipped = TESTS_BELOW_FLOOR.iter().chain([&RUST_TEST_OF_OPEN_ADMIN_PORT]).map(|name| format!("--skip={name}"));
+    cmd::run(tests()?.args(skipped))?;
+    cmd::run(tests()?.arg(RUST_TEST_OF_OPEN_ADMIN_PORT).envs(HOLD_AT_0_7))
 }
 
 fn ensure_none_removed(released: &BTreeSet<String>, current: &BTreeSet<String>) -> Result<()> {
