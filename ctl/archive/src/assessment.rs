@@ -28,6 +28,8 @@ pub struct ArchiveAssessment<'a> {
     listed: &'a ArchiveListing,
     /// The objects that are not known to be damaged or unreadable.
     pub usable: ArchiveListing,
+    /// The usable objects, without those whose revisions a restore would look for in a later, damaged window.
+    pub reachable: ArchiveListing,
     /// The ranges that can be restored, oldest first.
     pub windows: Vec<ArchiveWindow>,
     /// The listed objects that are known to be damaged.
@@ -41,7 +43,15 @@ impl ArchiveEvidence {
         let listed = &self.listing;
         let usable = ArchiveListing { names: listed.names.iter().chain(&self.unreadable).copied().collect() }.intact();
         let damaged = listed.names.difference(&listed.intact().names).copied().collect();
-        ArchiveAssessment { listed, windows: usable.windows(), usable, damaged, conflict: self.conflict(|_, _| true) }
+        let reachable = listed.reachable(&usable);
+        ArchiveAssessment {
+            listed,
+            windows: reachable.windows(),
+            usable,
+            reachable,
+            damaged,
+            conflict: self.conflict(|_, _| true),
+        }
     }
 
     /// Returns why a replica must not apply the segment `name`, which continues its state. `followed` is the timeline
@@ -92,7 +102,7 @@ impl ArchiveAssessment<'_> {
             Err(error) => return Some(error),
             Ok(mut plans) => plans.next()?.end,
         };
-        let reached = self.usable.plans(RestoreTarget::Latest).ok().and_then(|mut plans| plans.next());
+        let reached = self.reachable.plans(RestoreTarget::Latest).ok().and_then(|mut plans| plans.next());
         let cause = if reached.is_none_or(|plan| plan.end.index != end.index) {
             "an object that the latest state needs is unusable"
         } else if self.listed.registers_for(end.time_us).is_none_or(|copy| !self.usable.names.contains(&copy)) {

@@ -63,6 +63,13 @@ impl LogChain {
         ArchiveWindow { from_revision: first.revision, to_revision: end.revision, from_us, to_us }
     }
 
+    /// Whether this chain can stand in for a later one. Otherwise a rollback may have ended it, and the revisions that
+    /// both contain may be writes that the cluster lost.
+    fn has_log_of(&self, later: &LogChain, concurrent: &[[TimelineSpan; 2]]) -> bool {
+        let is_either = |span: &TimelineSpan| [self.end.timeline, later.end.timeline].contains(&span.number());
+        self.end.index <= later.links[0].index || concurrent.iter().any(|pair| pair.iter().all(is_either))
+    }
+
     fn plan_from(&self, base: ArchiveName) -> ReplayPlan {
         let is_needed = |name: &&ArchiveName| name.has_entries() && name.index > base.index;
         ReplayPlan { base, segments: self.links.iter().filter(is_needed).copied().collect(), end: self.end }
@@ -150,14 +157,12 @@ impl ArchiveListing {
         if target == RestoreTarget::Latest && self.last_of(chain.end).index > chain.end.index {
             return Err(ArchiveError::Gap { revision: chain.end.revision });
         }
-        let (first, end, concurrent) = (chain.links[0], chain.end, self.concurrent_timelines());
-        // Any other window that has the target was ended by a rollback, and holds writes that the cluster lost.
-        let fallbacks = chains.filter(move |other| {
-            let is_either = |span: &TimelineSpan| [end.timeline, other.end.timeline].contains(&span.number());
-            let has_same_log =
-                other.end.index <= first.index || concurrent.iter().any(|pair| pair.iter().all(is_either));
-            has_same_log && (target != RestoreTarget::Latest || other.end.index >= end.index)
-        });
+        let concurrent = self.concurrent_timelines();
+        let is_fallback = |other: &LogChain| {
+            other.has_log_of(&chain, &concurrent)
+                && (target != RestoreTarget::Latest || other.end.index >= chain.end.index)
+        };
+        let fallbacks = Vec::from_iter(chains.filter(is_fallback));
         Ok([chain].into_iter().chain(fallbacks).flat_map(move |chain| chain.into_plans(target)))
     }
 

@@ -80,8 +80,8 @@ impl ArchiverState {
     pub fn status(&self, uptime: Duration, max_lag: Duration) -> ArchiverStatus {
         let mut assessment = self.archive.assess();
         // Another timeline may be a clone's, so it is reported only until this archiver has a window of its own.
-        assessment.usable.names.retain(|name| name.timeline == self.timeline);
-        assessment.windows.extend(assessment.usable.windows());
+        assessment.reachable.names.retain(|name| name.timeline == self.timeline);
+        assessment.windows.extend(assessment.reachable.windows());
         let window = self
             .history
             .zip(assessment.windows.pop().filter(|_| self.is_scanned))

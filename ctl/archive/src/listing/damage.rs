@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use super::ArchiveListing;
+use super::{ArchiveListing, LogChain};
 use crate::name::{ArchiveName, ArchiveObjectKind};
+use crate::target::RestoreTarget;
 
 fn is_in_range(name: &ArchiveName, record: &ArchiveName) -> bool {
     let ArchiveObjectKind::Failure { base } = record.kind else { return false };
@@ -20,6 +21,19 @@ fn is_in_range(name: &ArchiveName, record: &ArchiveName) -> bool {
             }
             ArchiveObjectKind::Part(_) | ArchiveObjectKind::Registers | ArchiveObjectKind::Failure { .. } => false,
         }
+}
+
+impl LogChain {
+    /// Returns the first revision of this chain that the `usable` chains of its timeline do not reach.
+    fn first_unusable_revision(&self, usable: &[LogChain]) -> Option<i64> {
+        let own = usable.iter().filter(|chain| chain.end.timeline == self.end.timeline);
+        let mut revision = self.links[0].revision;
+        let contains = |chain: &&LogChain, revision| chain.window().contains(RestoreTarget::Revision(revision));
+        while let Some(chain) = own.clone().find(|chain| contains(chain, revision)) {
+            revision = chain.end.revision.checked_add(1)?;
+        }
+        (revision <= self.end.revision).then_some(revision)
+    }
 }
 
 impl ArchiveListing {
@@ -59,6 +73,27 @@ impl ArchiveListing {
             names.remove(&name);
         }
         ArchiveListing { names }
+    }
+
+    /// Returns those `usable` objects of this listing that a restore by revision would read.
+    ///
+    /// If a rollback has put a revision into two windows, a restore reads only the later one, even if that is damaged.
+    /// The earlier window therefore ends before the first such revision.
+    #[must_use]
+    pub fn reachable(&self, usable: &ArchiveListing) -> ArchiveListing {
+        let (chains, concurrent) = (self.chains(), self.concurrent_timelines());
+        let (usable_chains, mut reachable) = (usable.chains(), usable.clone());
+        for (position, later) in chains.iter().enumerate() {
+            let Some(unusable) = later.first_unusable_revision(&usable_chains) else { continue };
+            let is_replaced = |earlier: &&LogChain| {
+                earlier.links[0].revision <= later.end.revision && !earlier.has_log_of(later, &concurrent)
+            };
+            let replaced = chains[..position].iter().filter(is_replaced).flat_map(|earlier| &earlier.links);
+            for name in replaced.filter(|name| name.revision >= unusable) {
+                reachable.names.remove(name);
+            }
+        }
+        reachable
     }
 
     /// Whether the listing records damage that ends at or after `time_us`.

@@ -8,6 +8,9 @@ use crate::name::ArchiveName;
 use crate::segment::CLOCK_TOLERANCE_US;
 use crate::target::timestamp;
 
+/// A writer counts as silent after this long. A running archiver also stores segments while its cluster is idle.
+const SILENCE_US: u64 = 300_000_000;
+
 /// The first and the last base or segment of a timeline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TimelineSpan {
@@ -67,8 +70,8 @@ impl ArchiveListing {
 
     /// The pairs of timelines that may have been written at the same time, with the earlier one first.
     ///
-    /// Nothing can be restored from a timeline without a base. It counts only if it was written last and contradicts
-    /// the timeline that a restore would use instead, which is then not the state of the cluster that is running.
+    /// Nothing can be restored from a timeline without a base. It counts only if it contradicts the timeline that a
+    /// restore would use instead, and its writer has not fallen silent before that one's. It may be the original's.
     pub fn concurrent_timelines(&self) -> Vec<[TimelineSpan; 2]> {
         let (spans, mut pairs) = (self.timelines(), Vec::new());
         let restored = spans.iter().filter(|span| span.has_base).max_by_key(|span| span.last.time_us);
@@ -77,8 +80,8 @@ impl ArchiveListing {
                 if later.has_base {
                     return earlier.is_concurrent_with(later);
                 }
-                let is_outdated = restored == Some(earlier) && earlier.last.time_us < later.last.time_us;
-                is_outdated && !self.names_fit_one_log([**earlier, *later])
+                let is_active = earlier.last.time_us < later.last.time_us.saturating_add(SILENCE_US);
+                restored == Some(earlier) && is_active && !self.names_fit_one_log([**earlier, *later])
             });
             pairs.extend(concurrent.map(|earlier| [*earlier, *later]));
         }

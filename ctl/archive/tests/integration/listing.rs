@@ -75,6 +75,46 @@ fn a_range_that_failed_replay_is_omitted_from_the_windows_until_the_failure_reco
 }
 
 #[test]
+fn a_window_from_before_a_rollback_ends_where_the_later_window_is_damaged() {
+    let later = |name: ArchiveName| ArchiveName { timeline: 2, time_us: name.time_us + 20 * HOUR, ..name };
+    let before = [base(2), segment(2, 4), segment(4, 6), segment(6, 9)];
+    let after = [base(4), segment(4, 6), segment(6, 8)].map(later);
+    let reported = |damaged: &[ArchiveName]| {
+        let records = Vec::from_iter(damaged.iter().copied().map(ArchiveName::damage_record));
+        let listing = listing(&[&before[..], &after, &records].concat());
+        let evidence = ArchiveEvidence { listing, ..ArchiveEvidence::default() };
+        Vec::from_iter(evidence.assess().windows.iter().map(|w| (w.from_revision, w.to_revision)))
+    };
+    assert_eq!(reported(&[]), [(2, 9), (4, 8)]);
+    assert_eq!(reported(&[after[2]]), [(2, 6), (4, 6)]);
+    assert_eq!(reported(&[after[1]]), [(2, 4), (4, 4)]);
+    assert_eq!(reported(&[after[0]]), [(2, 2)]);
+    assert_eq!(reported(&[before[2]]), [(2, 4), (4, 8)]);
+}
+
+#[test]
+fn the_latest_state_is_blocked_if_only_a_window_that_no_restore_reads_has_it_intact() {
+    let later = |name: ArchiveName| ArchiveName { timeline: 2, time_us: name.time_us + 20 * HOUR, ..name };
+    let (before, after) = ([base(2), segment(2, 6), segment(6, 9)], [base(8), segment(8, 9)].map(later));
+    let listing = listing(&[&before[..], &after, &[ArchiveName::registers(2, 0)]].concat());
+    let mut evidence = ArchiveEvidence { listing, ..ArchiveEvidence::default() };
+    assert_eq!(evidence.assess().blocker_to_latest(), None);
+    evidence.listing.names.insert(after[0].damage_record());
+    assert!(matches!(evidence.assess().blocker_to_latest(), Some(ArchiveError::Damaged(_))));
+}
+
+#[test]
+fn a_contradicting_timeline_without_a_base_is_compared_until_its_writer_falls_silent() {
+    const MINUTE: u64 = HOUR / 60;
+    for (minutes_earlier, pairs) in [(0, 1), (4, 1), (6, 0)] {
+        let time_us = 9 * HOUR - minutes_earlier * MINUTE;
+        let rival = ArchiveName { timeline: 2, time_us, revision: 7, ..segment(6, 6) };
+        let listing = listing(&[base(2), segment(2, 6), segment(6, 9), rival]);
+        assert_eq!(listing.concurrent_timelines().len(), pairs, "{minutes_earlier}");
+    }
+}
+
+#[test]
 fn a_damaged_base_snapshot_does_not_cause_the_previous_base_to_expire() {
     let mut listing = listing(&[base(2), segment(2, 5), base(5), segment(5, 9)]);
     assert!(expired(&listing, HOUR).contains(&base(2)));

@@ -127,6 +127,18 @@ fn a_timeline_without_a_base_keeps_a_restore_from_a_clone() {
     run_seed(4116, scenario::explore);
 }
 
+/// In this seed, the original has lost its only base, and the clone's last segment is slightly newer than its own.
+#[test]
+fn a_timeline_without_a_base_counts_even_if_the_clone_wrote_last() {
+    run_seed(4354, scenario::explore);
+}
+
+/// In this seed, a second archiver's short timeline has a revision that is damaged in the timeline that restores use.
+#[test]
+fn a_revision_is_not_reported_from_a_window_that_no_restore_reads() {
+    run_seed(2152, scenario::explore);
+}
+
 #[test]
 fn a_seed_is_reproducible() {
     for seed in 0..2 {
