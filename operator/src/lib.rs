@@ -17,3 +17,9 @@ pub mod metrics;
 pub mod platform;
 pub mod reconcile;
 pub mod serve;
+
+use anyhow::{Context, Result};
+
+fn runtime() -> Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("cannot start")
+}

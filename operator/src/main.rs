@@ -63,7 +63,7 @@ fn run(args: RunArgs, log: &Log) -> Result<()> {
     } else {
         subscriber.init()
     }
-    runtime()?.block_on(quorate_operator::kubernetes::run(args))
+    quorate_operator::kubernetes::run(args)
 }
 
 fn run_local(args: LocalArgs, log: &Log) -> Result<()> {
@@ -78,11 +78,7 @@ fn run_local(args: LocalArgs, log: &Log) -> Result<()> {
         let subscriber = tracing_subscriber::fmt().with_env_filter(filter("warn")?);
         subscriber.with_writer(log.clone()).log_internal_errors(false).init();
     }
-    runtime()?.block_on(local::run(args))
-}
-
-fn runtime() -> Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("cannot start")
+    local::run(args)
 }
 
 fn filter(default: &str) -> Result<EnvFilter> {

@@ -149,7 +149,7 @@ pub(super) fn name_in_use(old: &BackupManifest) -> RepositoryError {
 }
 
 /// Connects with retries, because a network plugin may admit a new pod to the members only seconds after its start.
-pub async fn connect(connection: &ConnectionArgs) -> Result<Connection> {
+pub(crate) async fn connect(connection: &ConnectionArgs) -> Result<Connection> {
     let config = connection.config().map_err(|error| InvalidConfiguration.error(format!("{error:#}")))?;
     let mut attempt = 1;
     loop {

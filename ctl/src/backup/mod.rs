@@ -50,7 +50,7 @@ pub enum BackupCommand {
 }
 
 /// Runs a command. A failed repository command reports its reason and exits the process.
-pub async fn run(command: &BackupCommand, connection: &ConnectionArgs, format: OutputFormat) -> Result<()> {
+pub(crate) async fn run(command: &BackupCommand, connection: &ConnectionArgs, format: OutputFormat) -> Result<()> {
     quorate_process::prepare();
     match command {
         BackupCommand::Create(args) => args.job.run(format, args.create(connection)).await,

@@ -185,7 +185,13 @@ fn is_learner(status: &NodeStatus) -> bool {
 }
 
 /// Serves until a listener fails, or until the member is stopping and the last client has disconnected.
-pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tls, listeners: Listeners) -> Result<()> {
+pub(crate) async fn serve(
+    handle: Handle,
+    services: Services,
+    options: Options,
+    tls: Tls,
+    listeners: Listeners,
+) -> Result<()> {
     let shared = handle.shared.clone();
     let connections = listeners.connections;
     let wiring = Wiring::new(handle, services, options, tls.clone(), connections.clone());

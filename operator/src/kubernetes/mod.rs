@@ -263,7 +263,11 @@ impl Executor for KubernetesPlatform {
 ///
 /// # Errors
 /// Fails if the flags contradict each other, no API server is configured, or the Lease is lost.
-pub async fn run(args: RunArgs) -> Result<()> {
+pub fn run(args: RunArgs) -> Result<()> {
+    crate::runtime()?.block_on(run_controllers(args))
+}
+
+async fn run_controllers(args: RunArgs) -> Result<()> {
     args.check()?;
     let mut config =
         config::load(None, None).await.context("no Kubernetes API server: run in a pod, or set KUBECONFIG")?;

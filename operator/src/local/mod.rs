@@ -72,7 +72,11 @@ pub struct LocalArgs {
 ///
 /// # Errors
 /// Fails if the manifest is invalid, the directory is in use or not writable, or the member program is missing.
-pub async fn run(args: LocalArgs) -> Result<()> {
+pub fn run(args: LocalArgs) -> Result<()> {
+    crate::runtime()?.block_on(run_cluster(args))
+}
+
+async fn run_cluster(args: LocalArgs) -> Result<()> {
     let mut interrupts = StopSignals::new()?;
     let node_bin = find_program(&args.node_bin)?;
     std::fs::create_dir_all(&args.data_dir)
