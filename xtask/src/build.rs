@@ -316,6 +316,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: `cargo xtask test slow`"]
     fn every_build_resolves_the_same_features() {
         // Compare without procedural macros and build scripts too. Their copy of a crate could hide a difference in the
         // other copy.

@@ -38,6 +38,7 @@ fn the_preferred_member_leads_again_within_15_seconds_of_a_kill_or_a_rolling_res
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn a_preferred_member_that_keeps_crashing_gets_leadership_back_at_most_three_times() -> Result<(), SimViolation> {
     for every_s in [10, 15, 45] {
         let mut cluster = start_with_preference(every_s, &[PREFERRED])?;
@@ -55,6 +56,7 @@ fn a_preferred_member_that_keeps_crashing_gets_leadership_back_at_most_three_tim
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn a_requested_transfer_lasts_ten_minutes_or_until_the_former_leader_restarts() -> Result<(), SimViolation> {
     let mut cluster = start_with_preference(1, &[PREFERRED])?;
     cluster.world.transfer(PREFERRED, vec![DISTANT])?;

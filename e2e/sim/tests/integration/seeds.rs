@@ -40,6 +40,7 @@ fn equal_seeds_give_identical_runs_and_different_seeds_give_different_runs() {
 
 /// Replays the seeds that have detected a bug in the past.
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn regression_seeds_pass() {
     let lines = include_str!("../../regressions.txt").lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     for line in lines {
@@ -98,6 +99,7 @@ fn switchovers_lose_no_write_and_never_leave_two_primaries() {
 /// A read must finish within a few round trips between clusters, no matter how long the transactions continue. All
 /// times are simulated.
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn neither_reads_nor_transactions_starve_on_a_contended_range() {
     for (link_delay_us, duration_us, limit_us) in [(0, 2_000_000, 1_000_000), (100_000, 3_500_000, 2_500_000)] {
         let mut slowest_reads_us = [1, 2, 3, 4, 5].map(|seed| {

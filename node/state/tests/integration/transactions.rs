@@ -323,6 +323,7 @@ fn transaction_commands_round_trip_and_truncated_ones_are_rejected() {
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn finished_transaction_records_are_evicted_and_their_client_ids_are_then_rejected() {
     let mut clusters = Clusters::new();
     let begin = |ms: u64| {

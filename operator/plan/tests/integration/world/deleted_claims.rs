@@ -187,6 +187,7 @@ fn explore(seed: u64) -> Result<usize, String> {
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn no_step_destroys_data_that_is_not_on_a_majority_elsewhere() {
     let seeds = if crate::is_long() { 5_000 } else { 100 };
     let decisive = (0..seeds).map(|seed| explore(seed).unwrap()).filter(|passes| *passes > 0).count();

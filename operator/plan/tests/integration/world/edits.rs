@@ -261,6 +261,7 @@ fn explore(seed: u64, memory: OperatorMemory) -> Result<usize, String> {
 const EDITS: usize = 5;
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn no_step_makes_a_writable_cluster_refuse_writes() {
     let seeds = if crate::is_long() { 2_000 } else { 60 };
     let runs =
