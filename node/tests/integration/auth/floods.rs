@@ -114,7 +114,8 @@ async fn status_line(port: u16, method: &str, path: &str) -> String {
 
 impl Flooded {
     async fn start() -> Flooded {
-        let mut bed = Testbed::configure(1, "http", &["--bcrypt-cost=4"]);
+        // On a busy machine, a flood can outlast the default lifetime of an unused token.
+        let mut bed = Testbed::configure(1, "http", &["--bcrypt-cost=4", "--auth-token-ttl=3600"]);
         let metrics_port = bed.members[0].ports.metrics.unwrap();
         bed.members[0].wrapper = ["sh", "-c", r#"ulimit -d 262144 && exec "$0" "$@""#].map(String::from).into();
         let bed = bed.launch();
