@@ -520,7 +520,9 @@ impl<D: Disk> Log<D> {
             META_NAME,
             BLOCK_BYTES as u64,
         ))?;
-        self.disk.datasync(self.meta_file).map_err(failed("flushing", META_NAME))?;
+        // The flush needs space if another program has truncated the file. It may be retried, unlike that of a batch,
+        // because the log already holds the vote, and the next attempt writes the same slot again in full.
+        self.disk.datasync(self.meta_file).map_err(no_space_or_failed("flushing", META_NAME, BLOCK_BYTES as u64))?;
         self.meta_write_no = slot.write_no;
         self.meta_durable[self.meta_slot] = slot.durable_seq;
         self.meta_slot = 1 - self.meta_slot;

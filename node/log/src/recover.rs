@@ -324,8 +324,7 @@ impl Walk {
             let bad = |what: String| corrupt(&self.name, offset_bytes, what);
             let body_bytes = body.len();
             if self.first && header.seq == self.tail.header.first_seq && replay.recorded.position < header.seq {
-                // The recorded batch was in an earlier segment, whose last batch this header describes.
-                replay.last_index_min = replay.recorded.last_index.min(header.held_before.last_index);
+                replay.last_index_min = last_index_min_before(&header, &replay.recorded);
             }
             for record in decode_records(body).map_err(bad)? {
                 replay.take(record, header.seq).map_err(bad)?;
@@ -386,6 +385,15 @@ impl Walk {
         }
         Ok(dirty_end.map(|end| (at, end)))
     }
+}
+
+/// Returns an index that the log had reached before the first remaining batch, given the recorded end of an earlier one.
+fn last_index_min_before(first: &BatchHeader, recorded: &DurableEnd) -> Index {
+    if recorded.position + 1 == first.seq {
+        return recorded.last_index;
+    }
+    // A batch between the two may have truncated the log. The header describes only the last of these batches.
+    recorded.last_index.min(first.held_before.last_index)
 }
 
 impl Replay {

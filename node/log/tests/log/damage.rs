@@ -62,6 +62,21 @@ fn a_missing_segment_is_noticed_even_if_the_record_precedes_the_rotation() {
 }
 
 #[test]
+fn a_missing_segment_is_noticed_even_if_its_last_batch_had_no_entry() {
+    for last in [hard(2, 2), Record::SnapshotMark(mark(2, 1)), Record::TruncateTo(4)] {
+        let (mut disk, mut log) = short_log();
+        log.append(&[(WriteSeq(7), last)]).unwrap();
+        log.durable_end().write(&mut disk).unwrap();
+        log.finish_segment(1).unwrap();
+        log.append(&[(WriteSeq(8), hard(3, 2))]).unwrap();
+        disk.remove(FIRST).unwrap();
+        assert!(refusal(&disk).to_string().contains(&format!("to {} were in an earlier segment", log.last_index())));
+        let loss = salvage_log(&mut disk, LogPosition::default()).unwrap().loss.unwrap();
+        assert_eq!(loss.last_index, Some(log.last_index()));
+    }
+}
+
+#[test]
 fn an_outdated_or_damaged_record_never_refuses_an_intact_log() {
     for recorded_at in 0..script().len() {
         let mut disk = FaultyDisk::new(1);
@@ -121,6 +136,25 @@ fn an_open_log_replaces_its_damaged_meta_file_and_active_segment() {
         (Record::HardState(found.hard), found.snapshot, found.entries),
         (hard(1, 2), mark(5, 1), vec![entry(1, 6, 9)])
     );
+}
+
+#[test]
+fn a_vote_waits_for_space_if_the_meta_file_was_truncated() {
+    for (len_bytes, is_late) in [(0, false), (0, true), (91, false), (91, true)] {
+        let (disk, mut log) = short_log();
+        disk.truncate(META_NAME, len_bytes);
+        disk.set_capacity(Some(0));
+        disk.refuse_late(is_late);
+        let vote = [(WriteSeq(7), hard(2, 3))];
+        assert!(matches!(log.append(&vote), Err(LogError::NoSpace { .. })), "{len_bytes} bytes, late: {is_late}");
+        disk.set_capacity(None);
+        log.append(&vote).unwrap();
+        assert_eq!(scrub(&disk, &log), [META_NAME]);
+        log.replace_meta().unwrap();
+        disk.power_loss(Survival::Nothing);
+        let (_, found) = Log::open(disk, options(2), None).unwrap();
+        assert_eq!((Record::HardState(found.hard), found.entries.len()), (hard(2, 3), 5));
+    }
 }
 
 #[test]
