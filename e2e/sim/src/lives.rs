@@ -117,6 +117,7 @@ impl Process {
             reads_ready: Vec::new(),
             first_read_index: None,
             queries_ready: Vec::new(),
+            reads_confirmed_by_peer: BTreeSet::new(),
             lessor: Lessor::default(),
         }
     }

@@ -241,7 +241,7 @@ impl World {
 
     pub(crate) fn ask_leader(&mut self, id: MemberId, word: LeaderQuery) -> Result<(), SimViolation> {
         let token = self.token();
-        self.ask(id, token, TokenPurpose::Leader(word));
+        self.ask(id, token, TokenPurpose::Leader(word, self.oracle.committed.len() as u64));
         self.request(id, MemberInput::Read { token, level: ReadLevel::Latest(ReadMode::Index) })
     }
 

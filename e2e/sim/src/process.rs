@@ -16,7 +16,8 @@ use quorate_member::checkpointing::LogBacklog;
 use quorate_member::sizing::LogBytes;
 use quorate_member::volume::VolumeUse;
 use quorate_member::{CallError, ForwardRefusal, Lessor, MemberEffect, MemberInput, PeerMessage};
-use quorate_raft::io::RaftEvent;
+use quorate_raft::RoleName;
+use quorate_raft::io::{Effect, RaftEvent};
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Membership, Payload, Record, Term, Time, Token, WriteSeq};
 use quorate_raft::wire::Msg;
 use quorate_register::DurableCopy;
@@ -61,7 +62,9 @@ pub(crate) enum TokenPurpose {
     /// The grant of a lock client's lease. The fields are the lease ID and the time before which the lease must not
     /// expire if the grant succeeds.
     Lease(i64, u64),
-    Leader(LeaderQuery),
+    /// A read for this query. If it is linearizable, the index is the cluster-wide commit index at the time of the
+    /// request, and otherwise 0.
+    Leader(LeaderQuery, Index),
     /// A log entry that records the remaining TTLs of leases, or that renews a lease.
     Remainders,
     Compaction,
@@ -149,6 +152,8 @@ pub(crate) struct Process {
     pub(crate) first_read_index: Option<Index>,
     /// Queries for which a quorum has confirmed the leader.
     pub(crate) queries_ready: Vec<(Index, LeaderQuery)>,
+    /// The reads whose index another leader has confirmed. They can wait for that entry until this member leads.
+    pub(crate) reads_confirmed_by_peer: BTreeSet<Token>,
     pub(crate) lessor: Lessor,
 }
 
@@ -237,7 +242,15 @@ impl World {
                 "I17 {id} would spin: its deadline is {deadline:?} after a tick at {time:?}; {:?}",
                 process.member.node().status()
             );
-            for step in process.member.trace.take() {
+            let steps = process.member.trace.take();
+            let follower_effects =
+                steps.iter().filter(|step| step.after.role != RoleName::Leader).flat_map(|step| &step.effects);
+            for effect in follower_effects {
+                if let Effect::ReadAt { token, .. } = effect {
+                    process.reads_confirmed_by_peer.insert(*token);
+                }
+            }
+            for step in steps {
                 self.refinement.step(&step, &|id| self.members[&id].time(now))?;
             }
             for effect in effects {
@@ -725,24 +738,29 @@ impl World {
         let Some(process) = self.process(id) else { return Ok(()) };
         let term = process.member.node().term();
         let is_leader = process.member.node().is_leader();
-        match process.asked.remove(&token) {
+        let is_confirmed_by_peer = process.reads_confirmed_by_peer.remove(&token);
+        let committed = match process.asked.remove(&token) {
             Some((_, TokenPurpose::Read(ticket, committed))) => {
                 process.reads_ready.push((index, ticket));
                 let Some(committed) = committed else { return self.answer_reads(id) };
                 process.first_read_index.get_or_insert(index);
-                hold!(
-                    index >= committed,
-                    "I2 {id} reads at index {index} in term {term}, but entry {committed} was committed before the request"
-                );
+                committed
             }
-            Some((_, TokenPurpose::Leader(word))) => process.queries_ready.push((index, word)),
-            _ => {}
-        }
+            Some((_, TokenPurpose::Leader(word, committed))) => {
+                process.queries_ready.push((index, word));
+                committed
+            }
+            _ => 0,
+        };
+        hold!(
+            index >= committed,
+            "I2 {id} reads at index {index} in term {term}, but entry {committed} was committed before the request"
+        );
         if is_leader {
             self.check_lease(id)?;
         }
         hold!(
-            !is_leader || self.oracle.has_committed_in(term),
+            !is_leader || is_confirmed_by_peer || self.oracle.has_committed_in(term),
             "I2 {id} answers a read in term {term} before any entry of that term is committed"
         );
         self.answer_reads(id)
@@ -836,7 +854,7 @@ impl World {
             | TokenPurpose::Compaction => true,
             TokenPurpose::Read(..)
             | TokenPurpose::Replication(_)
-            | TokenPurpose::Leader(_)
+            | TokenPurpose::Leader(..)
             | TokenPurpose::Change
             | TokenPurpose::Transfer => false,
         };
@@ -850,7 +868,7 @@ impl World {
                 _,
                 TokenPurpose::Session(_)
                 | TokenPurpose::Lease(..)
-                | TokenPurpose::Leader(_)
+                | TokenPurpose::Leader(..)
                 | TokenPurpose::Transaction(_)
                 | TokenPurpose::RegisterEpoch
                 | TokenPurpose::Replication(_),

@@ -83,7 +83,8 @@ impl World {
 
     fn request_view(&mut self, target: MemberId, call: u64, level: ReadLevel) -> Result<(), SimViolation> {
         let token = self.token();
-        self.ask(target, token, TokenPurpose::Leader(LeaderQuery::Latest { call }));
+        let committed = if matches!(level, ReadLevel::Latest(_)) { self.oracle.committed.len() as u64 } else { 0 };
+        self.ask(target, token, TokenPurpose::Leader(LeaderQuery::Latest { call }, committed));
         self.request(target, MemberInput::Read { token, level })
     }
 
