@@ -72,7 +72,7 @@ pub enum LogError {
     /// The directory belongs to another member, cluster or incarnation.
     #[error("the data directory belongs to {found:?}, but this process is {expected:?}: mount the correct volume")]
     ForeignIdentity { expected: DirectoryOwner, found: DirectoryOwner },
-    /// The disk is full or a resource limit was reached. The whole batch was rejected, and earlier data is intact.
+    /// The disk is full or a resource limit was reached. The same batch must be retried, and earlier data is intact.
     #[error("no space for {wanted_bytes} bytes of {file}: {}", remedy(source))]
     NoSpace { file: String, wanted_bytes: u64, source: io::Error },
     /// A disk operation failed. The write may or may not have reached the disk.

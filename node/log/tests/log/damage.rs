@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use quorate_log::faulty::Survival;
+use quorate_log::format::MetaSlot;
 use quorate_log::{Disk, END_NAME, FaultyDisk, Log, LogError, META_NAME, Repair, RepairStatus, salvage_log};
 use quorate_raft::types::{LogPosition, Record, WriteSeq};
 
@@ -149,6 +150,9 @@ fn a_vote_waits_for_space_if_the_meta_file_was_truncated() {
         assert!(matches!(log.append(&vote), Err(LogError::NoSpace { .. })), "{len_bytes} bytes, late: {is_late}");
         disk.set_capacity(None);
         log.append(&vote).unwrap();
+        let slots = disk.medium(META_NAME).unwrap();
+        let mut votes = slots.chunks(BLOCK).filter_map(MetaSlot::decode).map(|slot| Record::HardState(slot.hard));
+        assert!(votes.any(|stored| stored == hard(2, 3)), "the retry makes the slot durable");
         assert_eq!(scrub(&disk, &log), [META_NAME]);
         log.replace_meta().unwrap();
         disk.power_loss(Survival::Nothing);
