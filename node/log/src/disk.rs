@@ -15,7 +15,8 @@ pub struct FileId(pub u32);
 /// # Durability
 /// File contents are durable after [`Disk::datasync`]. File creations, renames and removals are durable after
 /// [`Disk::sync_dir`]. The kernel marks pages clean after a failed flush, so a successful retry does not prove that the
-/// data is durable. If either call fails, the caller must therefore write that data again, or acknowledge no further write.
+/// data is durable. If either call fails, the caller must therefore write that data again, or acknowledge no further
+/// write.
 pub trait Disk: fmt::Debug {
     /// Names of all files, sorted.
     fn list(&mut self) -> io::Result<Vec<String>>;

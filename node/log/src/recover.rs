@@ -387,7 +387,7 @@ impl Walk {
     }
 }
 
-/// Returns an index that the log had reached before the first remaining batch, given the recorded end of an earlier one.
+/// Returns an index that the log had reached before the first remaining batch. `recorded` names an earlier batch.
 fn last_index_min_before(first: &BatchHeader, recorded: &DurableEnd) -> Index {
     if recorded.position + 1 == first.seq {
         return recorded.last_index;
