@@ -103,7 +103,7 @@ impl InstallSuite {
         let forced = ["apply", "--server-side", "--force-conflicts", "--field-manager=other", "-f", "-"];
         expect_denial(self.cluster.kubectl(&forced, Some(&crd_without_hold(Path::new(&old_crds))?)).await)?;
         self.kubectl(&["delete", "-f", &self.args.install_yaml]).await?;
-        let deleted = self.kubectl(&["get", "qcc", NAME, "-o", "jsonpath={.metadata.deletionTimestamp}"]).await?;
+        let deleted = self.cluster.mine(&["get", "qcc", NAME, "-o", "jsonpath={.metadata.deletionTimestamp}"]).await?;
         ensure!(deleted.is_empty(), "deleting install.yaml has deleted the cluster");
         self.kubectl(&install).await?;
         self.delete_cluster().await?;
