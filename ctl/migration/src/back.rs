@@ -50,7 +50,7 @@ impl MigrationRun<'_> {
         self.watch_leases(true);
         lapsed::revive_leases(&self.migration.clusters.etcd, &self.migration.etcd_config).await?;
         if !self.is_drained {
-            self.wait_for_clients_to_leave(true).await?;
+            self.wait_for_renewals_to_end(true).await;
         }
         let sync = self.sync.as_mut().context(NOT_COMPARED)?;
         sync.copy_users(true).await?;

@@ -117,23 +117,27 @@ impl<'a> MigrationRun<'a> {
         self.monitor.get_or_insert_with(|| RenewalMonitor::start(&self.migration.clusters, keeps_alive))
     }
 
-    /// Waits until no client renews a lease on etcd. After a move, it also waits until none reads or watches there.
+    /// Waits until no client renews a lease on etcd.
+    pub async fn wait_for_renewals_to_end(&mut self, keeps_alive: bool) {
+        note("checking that no client renews a lease on etcd");
+        let limit = self.migration.options.drain_timeout;
+        if let Some(reason) = self.watch_leases(keeps_alive).wait_until_quiet(limit).await {
+            note(&format!("warning: a client may still be using etcd, because not every lease was checked: {reason}"));
+        }
+        self.is_drained = true;
+    }
+
+    /// Waits until no client renews a lease, reads or watches on an etcd that stays fenced. This must not run beside a
+    /// synchronization, whose own watch would count as a client.
     ///
     /// # Errors
     /// Fails if clients still read or watch when `--drain-timeout` has passed.
-    pub async fn wait_for_clients_to_leave(&mut self, keeps_alive: bool) -> Result<()> {
-        note("checking that no client renews a lease on etcd");
+    pub async fn wait_for_clients_to_leave(&mut self) -> Result<()> {
         let Migration { clusters, etcd_config, options, .. } = self.migration;
         let began = Instant::now();
-        if let Some(reason) = self.watch_leases(keeps_alive).wait_until_quiet(options.drain_timeout).await {
-            note(&format!("warning: a client may still be using etcd, because not every lease was checked: {reason}"));
-        }
-        if options.action.is_none() {
-            note("checking that no client reads or watches on etcd");
-            let limit = options.drain_timeout.saturating_sub(began.elapsed());
-            Box::pin(wait_until_unused(&clusters.etcd, etcd_config, limit)).await?;
-        }
-        self.is_drained = true;
-        Ok(())
+        self.wait_for_renewals_to_end(false).await;
+        note("checking that no client reads or watches on etcd");
+        let limit = options.drain_timeout.saturating_sub(began.elapsed());
+        Box::pin(wait_until_unused(&clusters.etcd, etcd_config, limit)).await
     }
 }

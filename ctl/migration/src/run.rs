@@ -221,7 +221,7 @@ impl MigrationRun<'_> {
             }
             return self.keep_in_step().await;
         }
-        self.wait_for_clients_to_leave(false).await?;
+        self.wait_for_clients_to_leave().await?;
         report.text += " etcd is fenced, but still serves reads: stop etcd, or run `migrate sync` so that you can migrate back later.";
         Ok(report)
     }

@@ -92,7 +92,8 @@ pub async fn there(args: &MigrationArgs) -> Result<String> {
     write(etcd, [put("later", 1)]).await?;
     caught_up("a revision above the entry limit", quorate, etcd, &mut follower).await?;
     follower.prints("revision 26 of etcd").await?;
-    rig.migrate(&[])?.exits_with(0, "Moved to Quorate").await.map(|_| String::new())
+    // The follower reads etcd once more before it notices the move.
+    rig.migrate(&["--drain-timeout", "30s"])?.exits_with(0, "Moved to Quorate").await.map(|_| String::new())
 }
 
 /// `migrate sync` must replay every shape of write with the default limits on both sides.
