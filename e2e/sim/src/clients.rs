@@ -240,9 +240,8 @@ impl World {
         // A linearizable read also meets the requested level, so it replaces the read instead of preceding it.
         let has_read_latest = self.process(target).is_some_and(|process| process.has_read_latest());
         let level = ReadLevel::needed_after_start(has_read_latest).unwrap_or(level);
-        let committed = matches!(level, ReadLevel::Latest(_)).then_some(self.oracle.committed.len() as u64);
         let token = Token(ticket.0);
-        self.ask(target, token, TokenPurpose::Read(ticket, committed));
+        self.ask(target, token, TokenPurpose::Read(ticket, self.min_read_index(level)));
         self.request(target, MemberInput::Read { token, level })
     }
 

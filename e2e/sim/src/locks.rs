@@ -241,8 +241,9 @@ impl World {
 
     pub(crate) fn ask_leader(&mut self, id: MemberId, word: LeaderQuery) -> Result<(), SimViolation> {
         let token = self.token();
-        self.ask(id, token, TokenPurpose::Leader(word, self.oracle.committed.len() as u64));
-        self.request(id, MemberInput::Read { token, level: ReadLevel::Latest(ReadMode::Index) })
+        let level = ReadLevel::Latest(ReadMode::Index);
+        self.ask(id, token, TokenPurpose::Leader(word, self.min_read_index(level)));
+        self.request(id, MemberInput::Read { token, level })
     }
 
     /// Answers each query for which a quorum has confirmed the leader, once this member has applied the query's read

@@ -15,7 +15,7 @@ use quorate_log::{Boot, DiskDirectory, ErrorVerdict, Log, LogError};
 use quorate_member::checkpointing::LogBacklog;
 use quorate_member::sizing::LogBytes;
 use quorate_member::volume::VolumeUse;
-use quorate_member::{CallError, ForwardRefusal, Lessor, MemberEffect, MemberInput, PeerMessage};
+use quorate_member::{CallError, ForwardRefusal, Lessor, MemberEffect, MemberInput, PeerMessage, ReadLevel};
 use quorate_raft::RoleName;
 use quorate_raft::io::{Effect, RaftEvent};
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Membership, Payload, Record, Term, Time, Token, WriteSeq};
@@ -62,9 +62,8 @@ pub(crate) enum TokenPurpose {
     /// The grant of a lock client's lease. The fields are the lease ID and the time before which the lease must not
     /// expire if the grant succeeds.
     Lease(i64, u64),
-    /// A read for this query. If it is linearizable, the index is the cluster-wide commit index at the time of the
-    /// request, and otherwise 0.
-    Leader(LeaderQuery, Index),
+    /// A read for this query, with its [`World::min_read_index`].
+    Leader(LeaderQuery, Option<Index>),
     /// A log entry that records the remaining TTLs of leases, or that renews a lease.
     Remainders,
     Compaction,
@@ -172,6 +171,12 @@ impl Process {
 }
 
 impl World {
+    /// Returns the index that a linearizable read must reflect if it starts now, which is the cluster-wide commit
+    /// index. Returns `None` for a weaker read.
+    pub(crate) fn min_read_index(&self, level: ReadLevel) -> Option<Index> {
+        matches!(level, ReadLevel::Latest(_)).then_some(self.oracle.committed.len() as Index)
+    }
+
     /// Registers an outstanding request.
     pub(crate) fn ask(&mut self, id: MemberId, token: Token, asked: TokenPurpose) {
         let now = self.now;
@@ -748,7 +753,7 @@ impl World {
             }
             Some((_, TokenPurpose::Leader(word, committed))) => {
                 process.queries_ready.push((index, word));
-                committed
+                committed.unwrap_or(0)
             }
             _ => 0,
         };

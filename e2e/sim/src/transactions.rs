@@ -83,8 +83,7 @@ impl World {
 
     fn request_view(&mut self, target: MemberId, call: u64, level: ReadLevel) -> Result<(), SimViolation> {
         let token = self.token();
-        let committed = if matches!(level, ReadLevel::Latest(_)) { self.oracle.committed.len() as u64 } else { 0 };
-        self.ask(target, token, TokenPurpose::Leader(LeaderQuery::Latest { call }, committed));
+        self.ask(target, token, TokenPurpose::Leader(LeaderQuery::Latest { call }, self.min_read_index(level)));
         self.request(target, MemberInput::Read { token, level })
     }
 
