@@ -350,6 +350,37 @@ fn permissions_must_cover_a_range_without_a_gap() {
     }
 }
 
+/// The check changes its method after several adjacent permissions of different roles, so the one permission that is
+/// weaker or missing takes every position.
+#[test]
+fn a_range_that_spans_many_permissions_needs_the_access_in_each_of_them() {
+    let caller = Caller::Delegated { roles: ["x".into(), "y".into()].into() };
+    for (weaker_access, expected) in [
+        (Some(ReadWrite), [true, true, true]),
+        (Some(Read), [true, false, false]),
+        (Some(Write), [false, true, false]),
+        (None, [false, false, false]),
+    ] {
+        for weaker_key in b'a'..b'p' {
+            let mut machine = secured();
+            manage(&mut machine, &[add_role("x"), add_role("y"), grant("x", ReadWrite, KeyRange::new("p", "\0"))]);
+            for (key, role) in (b'a'..b'p').zip(["y", "x"].into_iter().cycle()) {
+                if let Some(access) = if key == weaker_key { weaker_access } else { Some(ReadWrite) } {
+                    manage(&mut machine, &[grant(role, access, KeyRange::new(vec![key], vec![key + 1]))]);
+                }
+            }
+            let overview = machine.overview();
+            let rights = overview.rights(&caller).unwrap();
+            let permitted = |range| [Read, Write, ReadWrite].map(|access| rights.range(access, range).is_ok());
+            let whole_ranges = [KeyRange::new("a", "p"), KeyRange::new("a", "\0")];
+            let before_weaker = KeyRange::new(vec![b'a'], vec![weaker_key]);
+            let case = format!("{weaker_access:?} at {}", char::from(weaker_key));
+            assert_eq!(whole_ranges.each_ref().map(permitted), [expected; 2], "{case}");
+            assert!(weaker_key == b'a' || permitted(&before_weaker) == [true; 3], "{case}");
+        }
+    }
+}
+
 #[test]
 fn a_response_needs_read_access_to_every_key_in_it() {
     let (machine, app) = (with_leases(), certificate("app"));
