@@ -95,9 +95,10 @@ impl Repository {
         for old in histories.iter().copied().filter(is_replaced) {
             if let Some(other) = unconfirmed(inventory, &histories, current, old) {
                 outcome.warnings.push(format!(
-            "history {old} is kept, because this cluster may be only a copy of {other}: if it has replaced that cluster, run {}",
-            confirmation_command(current, [other])
-        ));
+                    "history {old} is kept, because this cluster may be only a copy of {other}: if it has replaced \
+                     that cluster, run {}",
+                    confirmation_command(current, [other])
+                ));
                 continue;
             }
             let times = self.history_times(old).await?;

@@ -122,6 +122,25 @@ async fn pruning_removes_what_a_dry_run_reports() {
 }
 
 #[tokio::test]
+async fn a_restored_cluster_removes_abandoned_uploads_of_its_original_only_if_it_has_replaced_it() {
+    for (is_confirmed, stored) in [(false, "ab"), (true, "b")] {
+        let rig = Rig::new("", "").await;
+        let folder = store(&rig.own, manifest('a'), 'u').await;
+        rig.own.delete(&format!("{folder}/{MANIFEST}")).await.unwrap();
+        let restored = BackupManifest { history: OTHER_HISTORY, ..manifest('b') };
+        rig.own.upload(file_of(BACKUP_BYTES).path(), restored, |_, _| {}).await.unwrap();
+        if is_confirmed {
+            let claim = crate::SuccessionClaim { replaces: vec![crate::ReplacedHistory::All] };
+            rig.own.record_succession(OTHER_HISTORY, 0, &claim).await.unwrap();
+        }
+        let mut inventory = rig.own.inventory().await.unwrap();
+        inventory.unfinished[0].modified = Timestamp::UNIX_EPOCH;
+        rig.own.prune(&inventory, OTHER_HISTORY, &KEEP_ONE, false).await;
+        assert_eq!(rig.stored().await, stored);
+    }
+}
+
+#[tokio::test]
 async fn an_incomplete_backup_neither_expires_early_nor_causes_other_backups_to_expire() {
     for (own, stored) in [("av bv ct", "bc"), ("av bt cu", "abc"), ("at bv", "b")] {
         let rig = Rig::new(own, "").await;
@@ -232,6 +251,16 @@ async fn a_full_bucket_is_pruned_only_if_that_frees_enough_space_for_the_new_bac
         assert_eq!(uploaded.map(|_| warnings.len()).map_err(|error| error.reason), expected, "{free} {bytes}");
         assert_eq!(rig.stored().await, stored);
     }
+}
+
+#[tokio::test]
+async fn an_upload_records_its_schedule_and_is_not_pruned_by_another() {
+    let (rig, file) = (Rig::new("", "").await, file_of(BACKUP_BYTES));
+    let weekly = RetentionPolicy { schedule: "weekly".parse().ok(), ..KEEP_ONE };
+    for (name, policy) in [('a', &weekly), ('b', &KEEP_ONE), ('c', &KEEP_ONE)] {
+        rig.own.upload_or_prune(file.path(), manifest(name), policy, &mut Vec::new(), |_, _| {}).await.unwrap();
+    }
+    assert_eq!(rig.prune().await.backups, ["b"]);
 }
 
 #[tokio::test]

@@ -158,6 +158,20 @@ async fn expired_backups_are_kept_while_their_replacement_cannot_be_read() {
 }
 
 #[tokio::test]
+async fn after_a_rollback_both_the_highest_and_the_latest_backup_must_be_readable() {
+    let rig = Rig::new("ao co", "").await;
+    store(&rig.own, BackupManifest { created_at: manifest('d').created_at, ..manifest('b') }, 'o').await;
+    let inventory = rig.own.inventory().await.unwrap();
+    for unreadable in ["/backups/b/", "/backups/c/"] {
+        rig.inject(BucketFaults { get: Some((unreadable, COLD)), ..BucketFaults::default() });
+        assert_eq!(reasons(&rig.own.prune(&inventory, HISTORY, &KEEP_ONE, false).await), [ColdStorage], "{unreadable}");
+        assert_eq!(rig.stored().await, "abc");
+    }
+    rig.inject(BucketFaults::default());
+    assert_eq!(rig.prune().await.backups, ["a"]);
+}
+
+#[tokio::test]
 async fn a_backup_history_is_kept_while_its_replacement_cannot_be_read() {
     let rig = Rig::new("av", "").await;
     store(&rig.own, BackupManifest { history: SUCCESSOR, ..manifest('x') }, 'o').await;
@@ -252,6 +266,33 @@ async fn a_restored_copy_does_not_supersede_a_backup_history_that_is_still_being
         assert_eq!(rig.own.delete_history(HISTORY, false).await.unwrap_err().reason, LastVerifiedBackup);
         assert_eq!(rig.stored().await, "abx", "{names}");
     }
+}
+
+#[tokio::test]
+async fn a_backup_history_is_kept_until_its_successor_is_confirmed() {
+    let rig = Rig::new("av", "").await;
+    store(&rig.own, BackupManifest { history: SUCCESSOR, ..manifest('x') }, 'v').await;
+    let confirmation = format!("{SUCCESSOR}/succession/replaces-{HISTORY}");
+    rig.own.delete(&confirmation).await.unwrap();
+    let policy = RetentionPolicy { keep_histories_for: Some(Duration::ZERO), ..KEEP_ONE };
+    let prune = async || rig.own.prune(&rig.own.inventory().await.unwrap(), SUCCESSOR, &policy, false).await;
+    assert!(prune().await.warnings.concat().contains(&format!("may be only a copy of {HISTORY}")));
+    assert_eq!(rig.own.delete_history(HISTORY, false).await.unwrap_err().reason, LastVerifiedBackup);
+    assert_eq!(rig.stored().await, "ax");
+    rig.own.put(&confirmation, "".into()).await.unwrap();
+    assert_eq!(prune().await.histories, [HISTORY]);
+}
+
+#[tokio::test]
+async fn a_late_confirmation_does_not_show_that_a_backup_history_is_still_being_written() {
+    let rig = Rig::new("av", "").await;
+    for (name, history) in [('b', OTHER_HISTORY), ('x', SUCCESSOR)] {
+        store(&rig.own, BackupManifest { history, ..manifest(name) }, 'v').await;
+    }
+    // Sleep so that the marker is newer than every object of the successor.
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    rig.own.put(&format!("{OTHER_HISTORY}/succession/replaces-{HISTORY}"), "".into()).await.unwrap();
+    assert_eq!(rig.own.delete_history(OTHER_HISTORY, false).await, Ok(true));
 }
 
 #[tokio::test]
