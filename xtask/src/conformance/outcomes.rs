@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::differences::KnownDifference;
 
+/// What a test of etcd logs when it exceeds its deadline. It then starts no further subtests.
+const MISSED_DEADLINE: &str = "test timed out after";
+
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(super) enum CaseOutcome {
     Pass,
@@ -39,9 +42,9 @@ fn is_below(case: &str, parent: &str) -> bool {
     case.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Parses the outcomes of `test` and its subtests. A parent test is listed only if it failed although all its subtests
-/// passed or were skipped. A log without a final PASS or FAIL line means that the run crashed or timed out. The whole
-/// test then counts as failed, so that a retry includes the subtests that never began.
+/// Parses the outcomes of `test` and its subtests. A parent test is listed only if it missed its own deadline, or if it
+/// failed although all its subtests passed or were skipped. A log without a final PASS or FAIL line means that the run
+/// crashed or timed out, and the whole test then counts as failed. A retry thus includes the subtests that never began.
 pub(super) fn parse(test: &str, log: &str) -> CaseOutcomes {
     if !log.lines().any(|line| matches!(line, "PASS" | "FAIL")) {
         return CaseOutcomes::from([(test.to_owned(), CaseOutcome::Fail { output: log.to_owned() })]);
@@ -60,7 +63,8 @@ pub(super) fn parse(test: &str, log: &str) -> CaseOutcomes {
     let mut outcomes = CaseOutcomes::new();
     for (name, (verdict, output)) in cases.iter().filter(|(name, _)| **name == test || is_below(name, test)) {
         let mut subtests = cases.iter().filter(|(other, _)| is_below(other, name));
-        if !subtests.any(|(_, (below, _))| verdict.is_some() || below.is_none()) {
+        let missed_deadline = verdict.is_none() && output.contains(MISSED_DEADLINE);
+        if missed_deadline || !subtests.any(|(_, (below, _))| verdict.is_some() || below.is_none()) {
             let outcome = verdict.clone().unwrap_or_else(|| CaseOutcome::Fail { output: output.clone() });
             outcomes.insert((*name).to_owned(), outcome);
         }
@@ -89,5 +93,12 @@ mod tests {
         assert_eq!(words(""), ["T FAIL"]);
         assert_eq!(words("=== RUN T\n=== RUN T/a\npanic: timeout"), ["T FAIL"]);
         assert_eq!(words("--- FAIL: T (1s)\n  --- PASS: T/a (0s)\nFAIL"), ["T FAIL", "T/a pass"]);
+    }
+
+    #[test]
+    fn a_parent_that_missed_its_deadline_fails_beside_the_subtest_that_it_interrupted() {
+        let log = "=== RUN T\n=== RUN T/a\n=== NAME T\ntest timed out after 29s\n--- FAIL: T\n  --- FAIL: T/a\nFAIL";
+        assert_eq!(words(log), ["T FAIL", "T/a FAIL"]);
+        assert_eq!(words(&log.replace(MISSED_DEADLINE, "took")), ["T/a FAIL"]);
     }
 }
