@@ -31,8 +31,8 @@ pub struct MigrationOptions {
     /// Cancel the move if writes have been paused for this long
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = quorate_units::duration::parse)]
     pub(crate) max_pause: Duration,
-    /// How long to watch for clients that still use etcd. The command waits longer for one that renews a lease. Without
-    /// --sync, the move then fails if one reads or watches
+    /// How long to watch for clients that still use etcd. The command waits longer for one that renews a lease. After a
+    /// move to Quorate without --sync, it fails if one still reads or watches
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quorate_units::duration::parse)]
     pub(crate) drain_timeout: Duration,
     /// If the replica can no longer follow etcd, replace its data with a new copy
